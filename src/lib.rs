@@ -1,7 +1,7 @@
 //! A distributed in-memory key-value store that runs inside your service. Repeated reads come from a
 //! [read cache](Builder::read_cache) in your own threads that is never out of date, and on a single node in memory
 //! short writes end there, too. Other calls take a short hop to the core that owns the key. Several services can form a
-//! cluster that keeps copies of the data.
+//! cluster that keeps copies of the data. It stays in memory until you give the node [a directory](Builder::data).
 //!
 //! ```
 //! # futures_lite::future::block_on(async {
@@ -37,6 +37,13 @@
 //! It works under any async runtime. Without one, [`GridKv::blocking`] offers the same calls for threads that may
 //! block. It runs on Linux, with io_uring or without ([`Io`]). If something is missing, the error says what to do,
 //! also when `main` returns it.
+//!
+//! # Guarantees
+//!
+//! The calls behave as the commands of one Redis server, on any number of cores and nodes, and need no setting for
+//! that. A [pipeline](GridKv::pipeline) keeps its order. [`GridKv::get_many`], [`GridKv::set_many`],
+//! [`GridKv::delete_many`], a [transaction](GridKv::transaction) and an awaited [range](collections::ElementPages) are
+//! each one step. A call that gives this up says so in its name, as [`GridKv::set_many_in_parts`] does.
 //!
 //! # A cluster
 //!

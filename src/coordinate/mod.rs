@@ -14,7 +14,7 @@
 //! | `round` | how one core runs several works in a row |
 //! | `alone` | the [`Coordination`] of a node that is alone, within one core |
 //! | `primary` | that of a cluster, within one shard |
-//! | `runs` | how a pipeline of the application gets to a sequencer, and a run within one shard to its core |
+//! | `runs` | how a run of the application gets to the cores or to a sequencer, and a run within one shard to its core |
 //! | `barriers` | how reads at level `one` come to show what a sequencer has answered |
 //! | `copies` | when a core of a cluster answers reads from its own copies |
 //! | `leased` | how read-only scripts and their like borrow the keys of those copies, under leases |
@@ -47,7 +47,7 @@ pub(crate) use barriers::{all_shards, pass_read_barriers};
 pub(crate) use captures::CaptureReader;
 pub(crate) use detour::Detour;
 pub(crate) use round::{RoundResults, WorkRound, failed};
-pub(crate) use runs::{RunOutcome, carry_runs, run_in_order};
+pub(crate) use runs::{RunOutcome, carry_runs, first_refusal, run_as_one_step, run_in_order};
 pub(crate) use spanning::{finish_overdue, first_round, flush, flush_cores, layout};
 pub(crate) use work::{PlacedWork, source_of};
 

@@ -110,6 +110,33 @@ impl Blocking {
         block_on(self.db.delete_many(keys))
     }
 
+    /// See [`GridKv::get_many_in_parts`].
+    ///
+    /// # Errors
+    /// The same.
+    pub fn get_many_in_parts<K: AsRef<[u8]>>(&self, keys: &[K]) -> Result<Values, Error> {
+        block_on(self.db.get_many_in_parts(keys))
+    }
+
+    /// See [`GridKv::set_many_in_parts`].
+    ///
+    /// # Errors
+    /// The same.
+    pub fn set_many_in_parts<K: AsRef<[u8]>, V: AsRef<[u8]>>(
+        &self,
+        pairs: &[(K, V)],
+    ) -> Result<Vec<Result<(), Error>>, Error> {
+        block_on(self.db.set_many_in_parts(pairs))
+    }
+
+    /// See [`GridKv::delete_many_in_parts`].
+    ///
+    /// # Errors
+    /// The same.
+    pub fn delete_many_in_parts<K: AsRef<[u8]>>(&self, keys: &[K]) -> Result<Vec<Result<bool, Error>>, Error> {
+        block_on(self.db.delete_many_in_parts(keys))
+    }
+
     /// All pairs whose key starts with `prefix`, page by page; see [`GridKv::scan`].
     pub fn scan(&self, prefix: impl AsRef<[u8]>) -> impl Iterator<Item = Result<(Bytes, Bytes), Error>> {
         items(self.db.scan(prefix))

@@ -13,7 +13,7 @@ use gridkv_engine::backend::{Backend, BackendConfig, BackendError, DEFAULT_BACKE
 use gridkv_engine::evict::EvictionPolicy;
 use gridkv_net::transport::TransportFactory;
 
-use crate::config::{ClusterConfig, Config, CoreSet, DataConfig, Fsync, Io, ReplicationMode, Secret};
+use crate::config::{ClusterConfig, Config, CoreSet, DataConfig, Fsync, Io, PipelineOrder, ReplicationMode, Secret};
 use crate::handle::waiting;
 use crate::{Error, GridKv};
 
@@ -173,6 +173,13 @@ impl Builder {
         self
     }
 
+    /// Whether the calls of a [pipeline](GridKv::pipeline), and the commands of a Redis client, take effect in their
+    /// order whatever their keys. They do unless you set [`PipelineOrder::Off`], or the cluster is leaderless.
+    pub fn pipeline_order(mut self, order: PipelineOrder) -> Builder {
+        self.config.limits.set_order(order);
+        self
+    }
+
     /// Whether [`GridKv::scan`], `SCAN` and their like cover the whole cluster, or the copies on this node.
     pub fn scan_scope(mut self, scope: crate::ScanScope) -> Builder {
         self.config.scan_scope = scope;
@@ -312,15 +319,15 @@ impl Builder {
 
     /// Copies of each shard (1 to 7), how many of them must hold a write before it is acknowledged, and how many
     /// answer a read. Only the node that founds the cluster uses these values. Reads may miss acknowledged writes
-    /// unless the two quorums add up to more than the copies.
+    /// unless the two quorums add up to more than the copies. The cluster keeps the replicated log with any quorums.
     pub fn replicas(mut self, copies: u8, write_quorum: u8, read_quorum: u8) -> Builder {
         let cluster = self.cluster();
         (cluster.replicas, cluster.write_quorum, cluster.read_quorum) = (copies, write_quorum, read_quorum);
         self
     }
 
-    /// How the copies are kept equal. Only the node that founds the cluster uses this value; without it, that node
-    /// chooses. Several copies on disk need [`ReplicationMode::Log`].
+    /// How the copies are kept equal. Only the node that founds the cluster uses this value; without it, the cluster
+    /// has the replicated log. Several copies on disk need [`ReplicationMode::Log`].
     pub fn replication(mut self, mode: ReplicationMode) -> Builder {
         self.cluster().replication = Some(mode);
         self

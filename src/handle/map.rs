@@ -18,7 +18,7 @@ use serde::de::DeserializeOwned;
 use crate::handle::blocking::{block_on, items};
 use crate::handle::json::{decode, encode};
 use crate::handle::load::LoadOptions;
-use crate::{Blocking, Error, GridKv, KeyLifetime, SetOptions};
+use crate::{Blocking, Error, GridKv, KeyLifetime, SetOptions, Values};
 
 /// The keys under a prefix, with values of one type; made by [`GridKv::map`].
 ///
@@ -101,15 +101,22 @@ impl<V: Serialize + DeserializeOwned> TypedMap<V> {
         self.db.get(&key).await?.map(|json| decode(&key, &json)).transpose()
     }
 
-    /// Reads many values, as [`GridKv::get_many`] does. They come in the order of their keys.
+    /// Reads many values at one moment, as [`GridKv::get_many`] does. They come in the order of their keys.
     ///
     /// # Errors
     /// As [`TypedMap::get`]; the first error of any key.
     pub async fn get_many<K: AsRef<[u8]>>(&self, keys: &[K]) -> Result<Vec<Option<V>>, Error> {
         let keys = Vec::from_iter(keys.iter().map(|key| self.key(key)));
-        let values = self.db.get_many(&keys).await?;
-        let value = |(at, key): (usize, &Vec<u8>)| values.result(at)?.map(|json| decode(key, &json)).transpose();
-        keys.iter().enumerate().map(value).collect()
+        decode_all(&keys, &self.db.get_many(&keys).await?)
+    }
+
+    /// Reads any number of values, each at a moment of its own, as [`GridKv::get_many_in_parts`] does.
+    ///
+    /// # Errors
+    /// As [`TypedMap::get_many`].
+    pub async fn get_many_in_parts<K: AsRef<[u8]>>(&self, keys: &[K]) -> Result<Vec<Option<V>>, Error> {
+        let keys = Vec::from_iter(keys.iter().map(|key| self.key(key)));
+        decode_all(&keys, &self.db.get_many_in_parts(&keys).await?)
     }
 
     /// Streams all keys of the map, without its prefix, each with its value; see [`GridKv::scan`]. A value that does
@@ -218,6 +225,10 @@ impl<V: Serialize + DeserializeOwned> TypedMap<V> {
     }
 }
 
+fn decode_all<V: DeserializeOwned>(keys: &[Vec<u8>], values: &Values) -> Result<Vec<Option<V>>, Error> {
+    keys.iter().zip(values.iter()).map(|(key, json)| json?.map(|json| decode(key, &json)).transpose()).collect()
+}
+
 /// The calls of a [`TypedMap`] for threads that may block; made by [`Blocking::map`] or [`TypedMap::blocking`].
 pub struct BlockingMap<V>(TypedMap<V>);
 
@@ -264,6 +275,7 @@ impl<V: Serialize + DeserializeOwned> BlockingMap<V> {
     blocking! {
         get(key: impl AsRef<[u8]>) -> Option<V>;
         get_many(keys: &[impl AsRef<[u8]>]) -> Vec<Option<V>>;
+        get_many_in_parts(keys: &[impl AsRef<[u8]>]) -> Vec<Option<V>>;
         lifetime(key: impl AsRef<[u8]>) -> KeyLifetime;
         set(key: impl AsRef<[u8]>, value: &V) -> ();
         set_with(key: impl AsRef<[u8]>, value: &V, options: SetOptions) -> bool;

@@ -25,11 +25,13 @@ mod hop;
 mod json;
 pub(crate) mod load;
 pub(crate) mod lock;
+mod many;
 pub(crate) mod map;
 mod names;
 pub(crate) mod on_core;
 mod permit;
 pub(crate) mod pipeline;
+mod runs;
 pub(crate) mod scan;
 mod testing;
 pub(crate) mod transaction;
@@ -45,7 +47,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_channel::oneshot;
 use gridkv_engine::command::{self, Spec};
-use gridkv_net::frame::{Batch, FrameHead, ReplyStatus};
+use gridkv_net::frame::{Batch, ReplyStatus};
 use gridkv_net::mesh::CoreId;
 use gridkv_net::request::Request;
 use gridkv_net::request::packed::packed;
@@ -57,10 +59,9 @@ use crate::commands::{self, readiness};
 use crate::coordinate::{all_shards, pass_read_barriers};
 use crate::cores::topology::Topology;
 use crate::cores::{CoreRc, spawn_guarded};
+use crate::data::buffers;
 use crate::data::calls::CallWishes;
 use crate::data::replies::OwnedReply;
-use crate::data::values::Values;
-use crate::data::{LOCAL, buffers};
 use crate::executor;
 use crate::handle::blocking::Blocking;
 use crate::handle::cache::CacheLookup;
@@ -477,44 +478,6 @@ impl GridKv {
         }
     }
 
-    /// Reads many keys: those that the read cache lacks with one message per core, all cores in parallel.
-    ///
-    /// # Errors
-    /// [`Error::Closed`] and [`Error::KeyTooLong`] for the whole call; other errors are per key, in the answer. A key
-    /// that holds a collection has the error that [`GridKv::get`] gives.
-    pub async fn get_many<K: AsRef<[u8]>>(&self, keys: &[K]) -> Result<Values, Error> {
-        self.read_many(keys).await
-    }
-
-    /// Writes many pairs without an expiry: one message per core, in parallel. Not atomic: each pair has its own
-    /// result.
-    ///
-    /// # Errors
-    /// [`Error::Closed`], [`Error::KeyTooLong`] and [`Error::ValueTooLong`] for the whole call. After the last
-    /// two, nothing was sent.
-    pub async fn set_many<K: AsRef<[u8]>, V: AsRef<[u8]>>(
-        &self,
-        pairs: &[(K, V)],
-    ) -> Result<Vec<Result<(), Error>>, Error> {
-        for (_, value) in pairs {
-            check_value(value.as_ref())?;
-        }
-        let batches = self.group(pairs.iter().map(|(k, _)| k.as_ref()), |head, key, i, batch| {
-            Request::Set(key, pairs[i].1.as_ref(), 0).write(head, batch);
-        })?;
-        self.collect(batches, pairs.len(), |reply| reply.done()).await
-    }
-
-    /// Deletes many keys: one message per core, in parallel. Returns for each key whether it existed.
-    ///
-    /// # Errors
-    /// As [`GridKv::get_many`].
-    pub async fn delete_many<K: AsRef<[u8]>>(&self, keys: &[K]) -> Result<Vec<Result<bool, Error>>, Error> {
-        let batches =
-            self.group(keys.iter().map(AsRef::as_ref), |head, key, _, batch| Request::Delete(key).write(head, batch))?;
-        self.collect(batches, keys.len(), |reply| Ok(reply.integer()? != 0)).await
-    }
-
     /// Deletes all keys that start with `prefix`, in the whole cluster, and returns their number.
     ///
     /// It walks all keys, in slices between other requests. So it is not atomic: a key that is written meanwhile may
@@ -651,6 +614,17 @@ impl GridKv {
         self.answer(self.begin_on(core, work).await?).await.map_err(|_| Error::Closed)?
     }
 
+    /// The same for work that uses no key in place. A [`CoreHandle`] would make its core vote on all later runs.
+    async fn lead_on<T: Send + 'static>(
+        &self,
+        core: CoreId,
+        work: impl AsyncFnOnce(CoreRc) -> T + Send + 'static,
+    ) -> Result<T, Error> {
+        let (done, result) = oneshot::channel();
+        self.tell(core.index(), move |core| spawn_guarded(core, work(core.clone()), done)).await?;
+        self.answer(result).await.map_err(|_| Error::Closed)?
+    }
+
     /// Runs `work` on every core at once. Returns the results in core order.
     ///
     /// # Errors
@@ -737,25 +711,6 @@ impl GridKv {
         self.hop(self.locate(&key), level, &renamed(request, &key, &args), wishes)
     }
 
-    fn group<'k>(
-        &self,
-        keys: impl Iterator<Item = &'k [u8]>,
-        mut push: impl FnMut(FrameHead, &[u8], usize, &mut Batch),
-    ) -> Result<Vec<Batch>, Error> {
-        // Keys spread almost evenly over the cores.
-        let share = keys.size_hint().0 / self.cores();
-        let mut batches: Vec<Batch> = (0..self.cores()).map(|_| hop::batch_for(share)).collect();
-        let names = self.names();
-        for (i, key) in keys.enumerate() {
-            let key: &[u8] = &names.inner(key);
-            check_key(key)?;
-            let (owner, hash, _) = self.locate(key);
-            let head = FrameHead { conn: LOCAL, hash: hash.0, index: i as u32, ..FrameHead::default() };
-            push(head, key, i, &mut batches[owner.index()]);
-        }
-        Ok(batches)
-    }
-
     /// Sends each batch that is not empty to the core of its position, and returns the replies.
     async fn ask_all(&self, batches: Vec<Batch>, stop_at: Option<usize>) -> Result<Vec<Batch>, Error> {
         let mut parts = Vec::with_capacity(batches.len());
@@ -767,23 +722,6 @@ impl GridKv {
             }
         }
         Ok(self.hop_all(parts, stop_at).await?.into_iter().map(|(replies, _)| replies).collect())
-    }
-
-    async fn collect<T>(
-        &self,
-        batches: Vec<Batch>,
-        keys: usize,
-        read: impl Fn(OwnedReply) -> Result<T, Error>,
-    ) -> Result<Vec<Result<T, Error>>, Error> {
-        let mut results: Vec<Result<T, Error>> = (0..keys).map(|_| Err(Error::Closed)).collect();
-        for batch in self.ask_all(batches, None).await? {
-            for frame in batch.frames() {
-                let frame = frame.expect("batches inside a node are whole");
-                results[frame.head.index as usize] = read(OwnedReply::copied(&frame));
-            }
-            buffers::keep(batch);
-        }
-        Ok(results)
     }
 }
 

@@ -322,11 +322,12 @@ impl CoreHandle {
         self.run(key, &[b"INCRBY", key, by.to_string().as_bytes()]).await?.integer()
     }
 
-    /// Reads many keys: those of this core at once, the others with one message per sibling.
+    /// Reads any number of keys, each at a moment of its own: those of this core at once, the others with one message
+    /// per sibling. Unlike [`CoreHandle::get_many`], it may show a part of a transaction.
     ///
     /// # Errors
     /// [`Error::KeyTooLong`] for the whole call; other errors are per key.
-    pub async fn get_many<K: AsRef<[u8]>>(&self, keys: &[K]) -> Result<Values, Error> {
+    pub async fn get_many_in_parts<K: AsRef<[u8]>>(&self, keys: &[K]) -> Result<Values, Error> {
         if keys.iter().any(|key| self.names().differ(key.as_ref())) {
             let keys: Vec<_> = keys.iter().map(|key| self.names().inner(key.as_ref())).collect();
             return self.get_inner(&keys).await;
@@ -334,7 +335,15 @@ impl CoreHandle {
         self.get_inner(keys).await
     }
 
-    /// As [`CoreHandle::get_many`], for inner keys.
+    /// Whether [`CoreHandle::get_many_in_parts`] would read these keys in one go: none needs a hop, a lock or a disk.
+    pub(super) fn reads_at_once<K: AsRef<[u8]>>(&self, keys: &[K]) -> bool {
+        self.core.catch_up();
+        let state = self.core.state.borrow();
+        let is_free = state.solo && !state.cold.may_hold(&state.store) && !state.sequence.is_active();
+        is_free && keys.len() <= KEYS_AT_ONCE && keys.iter().all(|key| self.owns(key))
+    }
+
+    /// As [`CoreHandle::get_many_in_parts`], for inner keys.
     async fn get_inner<K: AsRef<[u8]>>(&self, keys: &[K]) -> Result<Values, Error> {
         for key in keys {
             check_key(key.as_ref())?;

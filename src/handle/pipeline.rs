@@ -1,14 +1,15 @@
 //! [`GridKv::pipeline`]: many calls of one task under way at once.
 //!
 //! ```text
-//!   calls ─▶ window ─▶ a batch for each core ─▶ results, in the order of the calls
+//!   calls ─▶ window ─▶ a run ─▶ results, in the order of the calls
 //! ```
 //!
-//! A batch leaves out the calls that must follow an earlier one, and the next batch takes them. In a cluster that is a
-//! call whose key an earlier call uses, unless both read. A command that is not for one key goes alone.
+//! The first calls of the window form a run, as the commands of a client's packet do. The cores or the sequencer may
+//! refuse it from some call on. That call then goes alone, as does one that fits no run, and the next run takes the
+//! rest. In a cluster without a sequencer all calls go alone.
 //!
-//! If the cluster has a sequencer, calls that write go there with all others as one run, in their order. It may refuse
-//! a run from some call on. That call then goes alone, and the next run takes the rest.
+//! An unordered pipeline sends a batch to each core instead. That leaves out the calls that must follow an earlier one,
+//! and the next batch takes them. In a cluster that is a call whose key an earlier call uses, unless both read.
 
 use std::collections::{HashMap, VecDeque};
 use std::pin::Pin;
@@ -17,21 +18,21 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_lite::{Stream, StreamExt, stream};
-use gridkv_engine::command::Flags;
+use gridkv_engine::command::{self, Flags};
 use gridkv_engine::hash::KeyHash;
 use gridkv_net::frame::{Batch, FrameHead};
-use gridkv_net::mesh::CoreId;
 use gridkv_net::request::{Request, RequestPlan};
 use gridkv_net::resp::Protocol;
-use gridkv_net::sequence::RunRefusal;
-use gridkv_net::session::run_limits;
+use gridkv_net::session::{BEHIND_OUTAGE, is_outage, run_limits};
 
-use super::{blocking, call, check_key, check_value, milliseconds, spec_of};
+use super::runs::push_request;
+use super::{blocking, call, check_key, check_value, milliseconds};
 use crate::cluster::requests::may_join_run;
-use crate::coordinate::{RunOutcome, run_in_order};
+use crate::coordinate::{RunOutcome, first_refusal, run_in_order};
 use crate::data::replies::OwnedReply;
+use crate::data::sequenced::CallRun;
 use crate::data::{LOCAL, buffers};
-use crate::{Blocking, CommandReply, CoreHandle, Error, GridKv};
+use crate::{Blocking, CommandReply, Error, GridKv};
 
 /// The window takes no further call if it has so many, or so many bytes of requests and results.
 const MOST_CALLS: usize = 1024;
@@ -101,7 +102,8 @@ impl PipelineCall {
                 let (first, writes) = (keys.next(), !spec.flags.contains(Flags::READONLY));
                 let reach = match db.topology().owners.plan(db.sharing(), spec, words, true) {
                     Ok(RequestPlan::Owner(_)) => Some(CallReach { writes, is_one_key: keys.next().is_none() }),
-                    Ok(RequestPlan::Split(_) | RequestPlan::Coordinated) => {
+                    // Only a sequencer takes a call for several cores in a run.
+                    Ok(RequestPlan::Split(_) | RequestPlan::Coordinated) if db.topology().flushes.is_shared() => {
                         Some(CallReach { writes, is_one_key: false })
                     }
                     _ => None,
@@ -117,6 +119,16 @@ impl PipelineCall {
             _ => (Request::Get(&key), false),
         };
         Ok(then(Some((request, &key, CallReach { writes, is_one_key: true }))))
+    }
+
+    /// Whether it is known to have no effect.
+    fn only_reads(&self) -> bool {
+        match &self.0 {
+            PipelineWords::Get(_) => true,
+            PipelineWords::Set(..) | PipelineWords::Delete(_) => false,
+            PipelineWords::Command(words) => command::resolve(&Vec::from_iter(words.iter().map(Vec::as_slice)))
+                .is_ok_and(|spec| spec.flags.contains(Flags::READONLY)),
+        }
     }
 
     fn bytes(&self) -> usize {
@@ -137,17 +149,20 @@ struct CallReach {
 
 /// The results of some calls, in the order of the calls; made by [`GridKv::pipeline`].
 ///
-/// Use it as a stream, or await it for all results at once. A call that fails does not stop the others.
+/// Use it as a stream, or await it for all results at once.
 #[must_use = "no call runs unless it is awaited or polled"]
 pub struct Pipeline(stream::Boxed<Result<CommandReply, Error>>);
 
 impl GridKv {
     /// Runs many calls without waiting for each, so that one task keeps a disk or a cluster busy.
     ///
-    /// Calls for the same key run in their order. Those for different keys run side by side, and other clients may come
-    /// in between. A command for several keys or none, and one that blocks, runs after all earlier calls, and before
-    /// all later ones. While the cluster has a sequencer, all calls take effect in their order; only reads that follow
-    /// each other may run side by side.
+    /// The calls take effect in their order, whatever their keys, as in a pipeline of Redis. It is no transaction:
+    /// other clients may come in between, and a call that fails does not stop the others. But if a cluster cannot
+    /// complete a write, as with [`Error::Unknown`], all later calls but reads fail with `TRYAGAIN`: they would run
+    /// without it.
+    ///
+    /// A cluster without a sequencer runs the calls one by one. With [`PipelineOrder::Off`](crate::PipelineOrder::Off),
+    /// and in a leaderless cluster, only the calls for one key keep their order.
     ///
     /// The pipeline takes calls from the iterator as results are taken from it, up to 1,024 calls or 1 MiB ahead, and
     /// fewer calls while their results are long. So the iterator may be endless, but must not block. If the pipeline is
@@ -173,7 +188,8 @@ impl GridKv {
     /// ```
     pub fn pipeline(&self, calls: impl IntoIterator<Item = PipelineCall, IntoIter: Send + 'static>) -> Pipeline {
         let calls = Box::new(calls.into_iter().fuse());
-        let window = CallWindow { db: self.clone(), calls, slots: VecDeque::new(), bytes: 0, most_calls: FIRST_CALLS };
+        let (db, slots, way) = (self.clone(), VecDeque::new(), CallWay::InRuns);
+        let window = CallWindow { db, calls, slots, bytes: 0, most_calls: FIRST_CALLS, way, is_behind_outage: false };
         let batches = stream::unfold(Box::new(window), async |mut window| Some((window.step().await?, window)));
         Pipeline(batches.flat_map(stream::iter).boxed())
     }
@@ -225,6 +241,18 @@ struct CallWindow {
     slots: VecDeque<(CallSlot, usize)>,
     bytes: usize,
     most_calls: usize,
+    way: CallWay,
+    /// Whether the cluster has failed a write of this ordered pipeline.
+    is_behind_outage: bool,
+}
+
+/// How the next calls go, by what a core has said about the last run.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum CallWay {
+    InRuns,
+    /// So many go alone, before the pipeline looks for a sequencer again.
+    OneByOne(usize),
+    SideBySide,
 }
 
 /// A batch for each core, while it is written.
@@ -269,12 +297,22 @@ impl CallWindow {
             self.slots.push_back((CallSlot::Unsent(call), bytes));
         }
         self.slots.front()?;
-        let calls = if self.db.topology().owners.is_sequenced() { self.send_run().await } else { self.most_calls };
+        if self.is_behind_outage {
+            self.refuse_writes();
+        }
+        let calls = match &mut self.way {
+            CallWay::SideBySide => self.most_calls,
+            CallWay::OneByOne(left @ 1..) => {
+                *left -= 1;
+                1
+            }
+            CallWay::InRuns | CallWay::OneByOne(_) => self.send_run().await,
+        };
         let (batches, sent) = self.write_batches(calls);
         if !sent.is_empty() {
             self.send(batches, sent).await;
-        } else if let (CallSlot::Unsent(PipelineCall(PipelineWords::Command(words))), _) = &mut self.slots[0] {
-            let result = self.db.command_of(std::mem::take(words)).await;
+        } else if let (CallSlot::Unsent(PipelineCall(PipelineWords::Command(words))), _) = &self.slots[0] {
+            let result = self.db.command_of(words.clone()).await;
             self.end(0, result, 0);
         }
         let ended = self.slots.iter().take_while(|(slot, _)| matches!(slot, CallSlot::Ended(_))).count();
@@ -311,39 +349,53 @@ impl CallWindow {
         (batches.batches, batches.sent)
     }
 
-    /// Sends the first calls to a sequencer as a run. Returns how many first calls may go without one instead.
+    /// Ends the calls in the window that may have an effect.
+    #[cold]
+    fn refuse_writes(&mut self) {
+        for at in 0..self.slots.len() {
+            if matches!(&self.slots[at].0, CallSlot::Unsent(call) if !call.only_reads()) {
+                self.end(at, Err(Error::Reply(BEHIND_OUTAGE.into())), 0);
+            }
+        }
+    }
+
+    /// Sends the first calls as a run. Returns how many first calls may go without one, if they have not ended.
     async fn send_run(&mut self) -> usize {
-        let (db, mut frames, mut sent, mut home) = (self.db.clone(), buffers::take(), Vec::new(), None::<CoreId>);
-        let (layout, mut end) = (db.names().0.version(), self.most_calls);
+        let (db, mut frames, mut sent) = (self.db.clone(), buffers::take(), Vec::new());
+        let (layout, is_shared) = (db.names().0.version(), db.topology().flushes.is_shared());
+        // The cores of a node that is alone serve nobody else during a run.
+        let (mut room, mut first, mut written) =
+            (if is_shared { usize::MAX } else { run_limits::MOST_BYTES }, None, None);
         self.offer(self.most_calls, |at, bytes, (request, key, reach)| {
-            let deletion = [&b"DEL"[..], key];
-            let request = match request {
-                Request::Delete(_) => Request::Command(spec_of(&deletion), &deletion, Some(Protocol::Resp2)),
-                request => request,
-            };
-            if bytes > run_limits::MOST_BYTES || !may_join_run(&request) {
-                end = at.max(1);
+            let may_join = matches!(request, Request::Delete(_)) || may_join_run(&request);
+            if bytes > room.min(run_limits::MOST_BYTES) || !may_join {
                 return false;
             }
             let (core, hash, _) = db.locate(key);
-            home = home.or(reach.writes.then_some(core));
-            request.write(
-                FrameHead { conn: LOCAL, hash: hash.0, slot: sent.len() as u32, ..FrameHead::default() },
-                &mut frames,
-            );
+            (room, first, written) = (room - bytes, first.or(Some(core)), written.or(reach.writes.then_some(core)));
+            push_request(&mut frames, (hash, key), request);
             sent.push(at);
             true
         });
-        // This node's own copies can answer reads.
-        let Some(home) = home else { return end };
-        if db.names().0.version() != layout {
+        let has_layout = db.names().0.version() == layout;
+        let is_fit = sent.len() > 1 && has_layout && db.may_send_run().await;
+        let Some(home) = written.or(first).filter(|_| is_fit) else {
+            buffers::keep(frames);
             return 1;
-        }
-        let run = move |core: CoreHandle| async move { run_in_order(core.core(), frames, layout).await };
-        match db.task_on(home.index(), run).await.and_then(|outcome| outcome.ok_or(Error::Closed)) {
-            Ok(RunOutcome::Unsequenced) => return self.most_calls,
+        };
+        let run = CallRun { frames, layout, is_whole: false, is_insistent: false };
+        self.way = CallWay::InRuns;
+        match db.lead_on(home, async move |core| run_in_order(&core, run).await).await.flatten() {
+            Ok(RunOutcome::Unordered) => {
+                self.way = CallWay::SideBySide;
+                return self.most_calls;
+            }
+            Ok(RunOutcome::Unsequenced) => self.way = CallWay::OneByOne(sent.len() - 1),
             Ok(RunOutcome::Refused) => {}
-            Ok(RunOutcome::Replies(replies)) => self.take_replies(vec![replies], Some(&sent)).await,
+            Ok(RunOutcome::Replies(replies)) => {
+                let done = first_refusal(&replies).map_or(sent.len(), |(request, _)| request as usize);
+                self.take_replies(vec![replies], Some(&sent[..done])).await;
+            }
             Err(error) => sent.into_iter().for_each(|at| self.end(at, Err(error.clone()), 0)),
         }
         1
@@ -356,18 +408,18 @@ impl CallWindow {
         }
     }
 
-    /// Ends the calls that have a reply; the others have not run. `run` has the places of the requests of a run.
+    /// Ends the calls that have a reply; the others have not run. `run` has the places of the first requests of a run,
+    /// as far as their replies count.
     async fn take_replies(&mut self, replies: Vec<Batch>, run: Option<&[usize]>) {
         let (mut all_bytes, mut answered) = (0, 0);
         for mut batch in replies {
             let mut rests = std::mem::take(batch.rests()).into_iter();
             for frame in batch.frames().map(|frame| frame.expect("batches inside a node are whole")) {
-                if run.is_some() && RunRefusal::of_reply(&frame).is_some() {
-                    continue;
-                }
-                let at = run.map_or(frame.head.index as usize, |places| places[frame.head.slot as usize]);
+                let rest = frame.has_rest().then(|| rests.next()).flatten();
+                let at = run.map_or(Some(frame.head.index as usize), |run| run.get(frame.head.slot as usize).copied());
+                let Some(at) = at else { continue };
                 let mut reply = OwnedReply::copied(&frame);
-                let is_whole = match frame.has_rest().then(|| rests.next()).flatten() {
+                let is_whole = match rest {
                     None => Ok(()),
                     Some(rest) => {
                         let whole = call::with_rest(std::mem::take(&mut reply.bytes).into(), rest).await;
@@ -387,6 +439,10 @@ impl CallWindow {
     }
 
     fn end(&mut self, at: usize, result: Result<CommandReply, Error>, bytes: usize) {
+        if let (Err(Error::Unknown(text) | Error::Reply(text)), CallSlot::Unsent(call)) = (&result, &self.slots[at].0) {
+            let is_ordered = self.way != CallWay::SideBySide && self.db.topology().flushes.is_shared();
+            self.is_behind_outage |= is_ordered && is_outage(text.as_bytes()) && !call.only_reads();
+        }
         let (_, before) = std::mem::replace(&mut self.slots[at], (CallSlot::Ended(result), bytes));
         self.bytes = self.bytes - before + bytes;
     }

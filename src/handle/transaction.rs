@@ -64,7 +64,7 @@ impl<T> std::fmt::Debug for QueuedReply<T> {
 #[derive(Debug)]
 pub struct TransactionReplies {
     identity: Arc<()>,
-    replies: Vec<Result<CommandReply, Error>>,
+    pub(super) replies: Vec<Result<CommandReply, Error>>,
 }
 
 impl GridKv {
@@ -197,7 +197,7 @@ fn queued(db: &GridKv, words: Vec<Vec<u8>>) -> Result<QueuedCommand, Error> {
     Ok(QueuedCommand { spec, args: call.args(&mut Vec::new()).iter().map(|arg| arg.to_vec()).collect() })
 }
 
-fn read_exec(reply: &Bytes) -> Result<Vec<Result<CommandReply, Error>>, Error> {
+pub(super) fn read_exec(reply: &Bytes) -> Result<Vec<Result<CommandReply, Error>>, Error> {
     match reply.strip_prefix(b"-").unwrap_or(reply).trim_ascii_end() {
         b"*-1" => Err(Error::Conflict),
         [b'*', ..] => {

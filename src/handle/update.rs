@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use gridkv_net::request::packed::WatchedState;
 
 use super::writes::ShortWrite;
 use super::{SetArgs, check_value};
@@ -66,7 +67,8 @@ impl GridKv {
     /// for an absent key, both ways. The expiry stays.
     ///
     /// If another write comes in between, `change` is called again with the newer value. So it should have no other
-    /// effect.
+    /// effect. That holds whatever the read quorum is. Each update counts as a write, even one that leaves an absent
+    /// key absent: a [load](GridKv::get_or_load) of the key that has begun earlier does not store its value.
     ///
     /// ```
     /// # fn main() -> Result<(), gridkv::Error> {
@@ -105,7 +107,7 @@ impl GridKv {
             let (new, result) = change(old.as_deref())?;
             let options = SetOptions::new().or_ttl(ttl);
             let is_done = match (&old, &new, ttl) {
-                (None, None, _) => true,
+                (None, None, _) => self.delete_if_absent(key).await?,
                 (None, Some(new), _) => self.set_with(key, new, options.nx()).await?.applied,
                 (Some(old), Some(new), Some(_)) => self.replace_with(key, old, new, options).await?,
                 (Some(old), new, _) => self.replace(key, old, new.as_deref()).await?,
@@ -113,6 +115,21 @@ impl GridKv {
             if is_done {
                 return Ok(result);
             }
+        }
+    }
+
+    /// Returns whether the key is absent where its writes are ordered: the read before may have been old, or a write
+    /// may have come since. The delete changes nothing, but ends the loads of the key.
+    async fn delete_if_absent(&self, key: &[u8]) -> Result<bool, Error> {
+        let mut transaction = self.transaction().watch(key).await?;
+        if matches!(transaction.watched[0].state, WatchedState::Present(_)) {
+            return Ok(false);
+        }
+        transaction.delete(key);
+        match transaction.commit().await {
+            // The second means that the key has moved.
+            Err(Error::Conflict | Error::CrossShard) => Ok(false),
+            replies => replies?.check().map(|()| true),
         }
     }
 

@@ -15,6 +15,7 @@ use crate::cores::Core;
 use crate::data::blocked::is_attempt;
 use crate::data::gathered::{SiblingBatches, TakenBatch};
 use crate::data::pace::TurnPace;
+use crate::data::sequenced::is_of_application;
 use crate::data::{CoreState, LOCAL};
 
 /// Most batches of one sibling served per turn.
@@ -57,8 +58,11 @@ impl Core {
             let rest = frame.has_rest().then(|| rests.next().expect("the rests of replies stay with their frames"));
             if is_attempt(&frame.head) {
                 self.state.borrow_mut().on_attempt_reply(&frame, rest);
-            } else if frame.head.conn == LOCAL {
-                self.state.borrow_mut().waiters.answer(&frame);
+            } else if is_of_application(frame.head.conn) {
+                match frame.head.conn {
+                    LOCAL => self.state.borrow_mut().waiters.answer(&frame),
+                    _ => self.state.borrow_mut().sequence.calls.answer(&frame, rest),
+                }
             } else if let Some(connections) = &mut *connections {
                 match rest {
                     None => connections.answer(&self.parts(), frame, &mut frames),

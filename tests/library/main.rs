@@ -10,6 +10,7 @@ mod embedded;
 mod embedded_cluster;
 mod faults;
 mod following;
+mod guarantees;
 mod handles;
 mod hot_keys;
 mod kept;

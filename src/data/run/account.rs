@@ -23,7 +23,7 @@ use gridkv_net::request::{AccessRefusal, CallEnd, PartedCall};
 
 use crate::clock::unix_ms;
 use crate::config::settings::Settings;
-use crate::data::LOCAL;
+use crate::data::sequenced::is_of_application;
 use crate::metrics::latency::Monitor;
 use crate::metrics::slowlog::{self, Slowlog};
 use crate::metrics::{CallTime, CoreMetrics, Watch, is_refusal};
@@ -50,7 +50,7 @@ impl CallSender<'_> {
     #[inline]
     pub(crate) fn of(head: &FrameHead, from: Option<CoreId>) -> CallSender<'static> {
         match from {
-            Some(core) if head.conn != LOCAL => CallSender::Connection(core, head.conn),
+            Some(core) if !is_of_application(head.conn) => CallSender::Connection(core, head.conn),
             _ => CallSender::APPLICATION,
         }
     }

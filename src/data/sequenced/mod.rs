@@ -6,6 +6,7 @@
 //!
 //! | file | decides |
 //! |---|---|
+//! | `calls` | how a run of the application gets into a batch, and gets its replies |
 //! | `drafts` | which runs share a batch, and which cores get it and vote on it |
 //! | `guard` | what this core wants to vote on, and which votes it withdraws for a script |
 //! | `votes` | whether a core can promise to run its part, and when it refuses one later |
@@ -14,6 +15,7 @@
 //!
 //! Not here: when a core catches up (`cores/sequence.rs`).
 
+mod calls;
 pub(crate) mod costs;
 mod drafts;
 mod guard;
@@ -31,6 +33,8 @@ use gridkv_net::mesh::CoreId;
 use gridkv_net::sequence::{BatchedRun, RunRefusal, RunSet, SequenceLanes, SequencedBatch};
 
 use super::CoreState;
+use calls::AwaitedRuns;
+pub(crate) use calls::{CallRun, is_of_application};
 use drafts::SequenceDrafts;
 
 /// This core's part of a batch, from its arrival to its run.
@@ -102,6 +106,7 @@ impl HeldPart {
 pub(crate) struct CoreSequence {
     pub(crate) lanes: SequenceLanes,
     pub(crate) drafts: SequenceDrafts,
+    pub(crate) calls: AwaitedRuns,
     /// The parts that have come and not run.
     pub(crate) held: Vec<HeldPart>,
     /// Whether code of the application may use keys in place.
@@ -118,8 +123,18 @@ pub(crate) struct CoreSequence {
 
 impl CoreSequence {
     pub(crate) fn new(lanes: SequenceLanes) -> CoreSequence {
-        let (drafts, held, has_code_in_place, own_replies, gated_replies) = Default::default();
-        CoreSequence { lanes, drafts, held, has_code_in_place, own_replies, gated_replies, promised: 0, guarded_at: 0 }
+        let (drafts, calls, held, has_code_in_place, own_replies, gated_replies) = Default::default();
+        CoreSequence {
+            lanes,
+            drafts,
+            calls,
+            held,
+            has_code_in_place,
+            own_replies,
+            gated_replies,
+            promised: 0,
+            guarded_at: 0,
+        }
     }
 
     /// Whether a part may concern any key at present.

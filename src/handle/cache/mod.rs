@@ -60,6 +60,16 @@ const NAPS_FOR_ROOM: usize = 4;
 /// A nap lasts so long for each byte of the lane, in which a core applies about an eighth of it.
 const NAP_PER_BYTE: Duration = Duration::from_nanos(1);
 
+/// Which keys of a group must be unchanged at the end of its read.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum StampCheck {
+    /// None, because the read leaves the cache aside.
+    Uncached,
+    /// Those that the cache has answered.
+    Hits,
+    All,
+}
+
 fn knowledge(value: Option<&[u8]>) -> KeyKnowledge<&[u8]> {
     value.map_or(KeyKnowledge::Absent, KeyKnowledge::Value)
 }
@@ -219,25 +229,28 @@ impl GridKv {
 
     /// Reads many keys. Those of one core are read at one moment, whichever of them were cached: if a cached one has
     /// changed or expired while the others were read, all are read again.
-    pub(super) async fn read_many<K: AsRef<[u8]>>(&self, keys: &[K]) -> Result<Values, Error> {
-        let names: Vec<_> = keys.iter().map(|key| self.names().inner(key.as_ref())).collect();
-        let keys = names.iter().map(|key| check_key(key).map(|()| self.locate(key)));
-        let keys: Vec<OwnedKey<'_>> = keys.collect::<Result<_, _>>()?;
-        if let Some(values) = self.read_group(&keys, true).await? {
+    pub(super) async fn read_by_core(&self, keys: &[OwnedKey<'_>]) -> Result<Values, Error> {
+        if let Some(values) = self.read_group(keys, StampCheck::Hits).await? {
             return Ok(values);
         }
-        Ok(self.read_group(&keys, false).await?.expect("without the cache nothing is outdated"))
+        Ok(self.read_group(keys, StampCheck::Uncached).await?.expect("without the cache nothing is outdated"))
     }
 
-    /// `None` if a value from the cache has become outdated.
-    async fn read_group(&self, keys: &[OwnedKey<'_>], is_cached: bool) -> Result<Option<Values>, Error> {
+    /// Reads many keys, if their stamps show that none has changed since its read. Then all had these values when the
+    /// last one was read.
+    pub(super) async fn read_unchanged(&self, keys: &[OwnedKey<'_>]) -> Result<Option<Values>, Error> {
+        self.read_group(keys, StampCheck::All).await
+    }
+
+    /// `None` if a value that is checked has become outdated, or has no stamp.
+    async fn read_group(&self, keys: &[OwnedKey<'_>], check: StampCheck) -> Result<Option<Values>, Error> {
         let mut values = Values::missing(keys.len());
         let (mut hits, mut kept, mut parts) = (Vec::new(), Vec::new(), Vec::<GroupPart<'_>>::new());
         let mut part_of = vec![None; self.cores()];
         for (index, &key) in keys.iter().enumerate() {
             let (core, hash, bytes) = key;
             let take = |read: CachedRead<'_>| (read.value(), read.stamp().expect("it was asked for"));
-            match if is_cached {
+            match if check != StampCheck::Uncached {
                 self.look(key.2, ReadNeed::Stamped, take)
             } else {
                 CacheLookup::Miss(CallWishes::NONE)
@@ -261,12 +274,18 @@ impl GridKv {
                 }
             }
         }
+        if check == StampCheck::All && hits.len() + kept.len() < keys.len() {
+            parts.into_iter().for_each(|part| buffers::keep(part.requests));
+            return Ok(None);
+        }
         let cache = self.topology().read_cache.as_ref();
         let keyspace = self.topology().owners.keyspace();
-        let is_current = |&(core, hash, stamp): &_| {
+        let is_current = |&(core, hash, stamp): &(CoreId, KeyHash, KeyStamp)| {
             cache.is_some_and(|cache| {
                 let lease = cache.lease(core);
                 (lease.serves(Level::Quorum) || lease.ends.holds(keyspace.shard(hash), lease_ms))
+                    // Another core may have run its part of a step that this one has yet to run.
+                    && !(check == StampCheck::All && self.topology().bells[core.index()].is_behind())
                     && holds(stamp, cache.table(core).current(hash), &self.topology().clock)
             })
         };
@@ -277,8 +296,17 @@ impl GridKv {
         }
         let (replies, stamps): (Vec<_>, Vec<_>) = self.hop_all(parts, None).await?.into_iter().unzip();
         replies.into_iter().for_each(|replies| place_all(&mut values, replies));
-        for (index, part, watch) in kept.into_iter().filter(|(index, ..)| !values.has_failed(*index)) {
-            self.keep(keys[index], stamps[part].get(watch).copied().flatten(), knowledge(values.get(index)));
+        for (index, part, watch) in kept {
+            let (key @ (core, hash, _), stamp) = (keys[index], stamps[part].get(watch).copied().flatten());
+            if !values.has_failed(index) {
+                self.keep(key, stamp, knowledge(values.get(index)));
+            }
+            if check == StampCheck::All {
+                hits.extend(stamp.map(|stamp| (core, hash, stamp)));
+            }
+        }
+        if check == StampCheck::All && hits.len() < keys.len() {
+            return Ok(None);
         }
         Ok(hits.iter().all(is_current).then_some(values))
     }

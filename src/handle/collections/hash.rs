@@ -55,6 +55,6 @@ impl<C: Decode> HashHandle<C> {
 
     /// All fields with their values, in any order.
     pub fn iter(&self) -> ElementPages<(Bytes, C::Value)> {
-        ElementPages::scanned(self.key.clone(), "HSCAN", fields::<C>)
+        ElementPages::scanned(self.key.clone(), ["HSCAN", "HGETALL"], fields::<C>)
     }
 }

@@ -16,7 +16,7 @@
 //! Methods that end in `_wait` wait for an element, for their timeout at most: [`Duration::MAX`] is for ever. Dropping
 //! such a call ends the wait. An element that it has popped and not returned is put back.
 //!
-//! A call is one Redis command. A read of many elements is [`ElementPages`], with one command for each page. For
+//! A call is one Redis command. So is a read of many elements, an [`ElementPages`], unless you use it as a stream. For
 //! commands without a method here, use [`GridKv::command`].
 
 mod call;

@@ -1,4 +1,4 @@
-//! Reads of many elements. A core makes a reply to the application in one go, so each command asks for one page.
+//! Reads of many elements: with one command if they are awaited, and with one for each page as a stream.
 
 use std::ops::{Bound, RangeBounds};
 use std::pin::Pin;
@@ -16,13 +16,19 @@ pub(super) const PAGE: usize = 256;
 /// Reads the elements of a reply about a key.
 type PageReader<T> = fn(&[u8], &CommandReply) -> Result<Vec<T>, Error>;
 
-/// Elements that are read in pages of about 256. Await it for all of them, or use it as a stream, which ends after an
-/// error.
+/// Elements of a collection. Await it, or `wait()` for it, to get all of them as they were at one moment.
 ///
-/// Each page is of one moment, but the whole is not. Of a hash, a set or a stream it has every element that is there
-/// throughout. In a list or a sorted set, a write that shifts ranks between two pages repeats or skips elements.
+/// As a stream it reads pages of about 256, so a large key needs little memory at a time, and it ends after an error.
+/// Each page is of one moment, but the whole stream is not. Of a hash, a set or a stream it has every element that is
+/// there throughout. In a list or a sorted set, a write that shifts ranks between two pages repeats or skips elements.
+///
+/// The entries that a consumer group delivers, and the rest of a stream that has begun, always come in pages.
 #[must_use = "nothing is read unless it is awaited or polled"]
-pub struct ElementPages<T>(stream::Boxed<Result<T, Error>>);
+pub struct ElementPages<T> {
+    pages: stream::Boxed<Result<T, Error>>,
+    /// The command that reads all elements, until the stream has begun.
+    whole: Option<CollectionCall<Vec<T>>>,
+}
 
 impl<T: Send + 'static> ElementPages<T> {
     /// `page` gives the elements at a place, and the next place.
@@ -39,16 +45,24 @@ impl<T: Send + 'static> ElementPages<T> {
                 })
             }
         });
-        ElementPages(pages.flat_map(stream::iter).boxed())
+        ElementPages { pages: pages.flat_map(stream::iter).boxed(), whole: None }
     }
 
-    pub(super) fn scanned(key: CollectionKey, command: &'static str, read: PageReader<T>) -> Self {
+    /// Gives it the command that reads all its elements at once.
+    pub(super) fn or_whole(self, command: Option<CallWords>, read: PageReader<T>) -> Self {
+        ElementPages { whole: command.map(|command| command.read(move |key, reply| read(key, &reply))), ..self }
+    }
+
+    /// The first command reads a page, and the second all elements.
+    pub(super) fn scanned(key: CollectionKey, [command, whole]: [&'static str; 2], read: PageReader<T>) -> Self {
+        let whole = key.command(whole);
         Self::new(Some(0u64), move |cursor| {
             key.command(command).text(cursor).arg("COUNT").text(PAGE).read(move |key, reply| {
                 let next: u64 = parsed(part(&reply, 0)?)?;
                 Ok((read(key, part(&reply, 1)?)?, (next != 0).then_some(next)))
             })
         })
+        .or_whole(Some(whole), read)
     }
 
     /// `ask` gets the first and the last rank of a page.
@@ -68,6 +82,7 @@ impl<T: Send + 'static> ElementPages<T> {
             Bound::Unbounded => usize::MAX,
         };
         let end = end.min(gridkv_engine::collection::MAX_ELEMENTS);
+        let whole = (start < end).then(|| ask(start, end - 1));
         Self::new((start < end).then_some(start), move |from| {
             let next = end.min(from + PAGE);
             ask(from, next - 1).read(move |key, reply| {
@@ -76,9 +91,10 @@ impl<T: Send + 'static> ElementPages<T> {
                 Ok((page, goes_on.then_some(next)))
             })
         })
+        .or_whole(whole, read)
     }
 
-    /// All elements, for threads that may block.
+    /// All elements as they were at one moment, for threads that may block.
     ///
     /// # Errors
     /// As [`CollectionCall::wait`].
@@ -86,7 +102,7 @@ impl<T: Send + 'static> ElementPages<T> {
         self.into_future().wait()
     }
 
-    /// One element after the other, for threads that may block.
+    /// One element after the other, in pages, for threads that may block.
     pub fn blocking(mut self) -> impl Iterator<Item = Result<T, Error>> {
         std::iter::from_fn(move || block_on(self.next()))
     }
@@ -96,7 +112,8 @@ impl<T> Stream for ElementPages<T> {
     type Item = Result<T, Error>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.0.as_mut().poll_next(cx)
+        self.whole = None;
+        self.pages.as_mut().poll_next(cx)
     }
 }
 
@@ -105,7 +122,7 @@ impl<T: Send + 'static> IntoFuture for ElementPages<T> {
     type IntoFuture = CollectionCall<Vec<T>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        CollectionCall::of(self.0.try_collect())
+        self.whole.unwrap_or_else(|| CollectionCall::of(self.pages.try_collect()))
     }
 }
 

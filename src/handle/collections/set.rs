@@ -41,6 +41,6 @@ impl<C: Decode> SetHandle<C> {
 
     /// All members, in any order.
     pub fn iter(&self) -> ElementPages<C::Value> {
-        ElementPages::scanned(self.key.clone(), "SSCAN", values::<C>)
+        ElementPages::scanned(self.key.clone(), ["SSCAN", "SMEMBERS"], values::<C>)
     }
 }

@@ -35,15 +35,17 @@ impl<C: Decode> StreamHandle<C> {
 
     /// The entries with these IDs, from the oldest.
     pub fn range(&self, ids: impl RangeBounds<StreamId>) -> ElementPages<StreamEntry<C::Value>> {
-        let (key, end) = (self.key.clone(), ids.end_bound().cloned());
-        ElementPages::new(Some(ids.start_bound().cloned()), move |start| {
-            let call = key.command("XRANGE").arg(limit(start, "-")).arg(limit(end, "+"));
-            call.arg("COUNT").text(PAGE).read(|key, reply| {
+        let (key, start, end) = (self.key.clone(), ids.start_bound().cloned(), ids.end_bound().cloned());
+        let ask = move |start| key.command("XRANGE").arg(limit(start, "-")).arg(limit(end, "+"));
+        let whole = ask(start);
+        ElementPages::new(Some(start), move |start| {
+            ask(start).arg("COUNT").text(PAGE).read(|key, reply| {
                 let page = entries::<C>(key, &reply)?;
                 let next = page.get(PAGE - 1).map(|last| Bound::Excluded(last.id));
                 Ok((page, next))
             })
         })
+        .or_whole(Some(whole), entries::<C>)
     }
 
     /// All entries, from the oldest.
