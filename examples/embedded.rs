@@ -26,7 +26,7 @@ fn main() -> Result<(), Error> {
         let second = db.set_with("session:7", "other", session).await?;
         println!("session:7 written: {}, written again: {}", first.applied, second.applied);
 
-        // Grouped by core, one message each, all cores at work at once.
+        // One step over all cores, like MSET: nobody sees a part of it.
         let pairs: Vec<_> = (0..1000).map(|i| (format!("item:{i}"), format!("value {i}"))).collect();
         for result in db.set_many(&pairs).await? {
             result?;

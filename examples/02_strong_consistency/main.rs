@@ -5,7 +5,7 @@
 //! cargo run --release --example 02_strong_consistency
 //! ```
 //!
-//! 64 tasks increment 32 counters, and after two seconds one instance is killed: the primary of a third of the shards.
+//! 64 tasks increment 32 counters, and after two seconds one instance is killed: the primary of all shards.
 //! Each shard has a replicated log, and an increment is answered when two instances have its record. So another
 //! instance can take over with everything that was answered.
 //!
@@ -17,8 +17,8 @@
 //! killed. What the replica did not have yet is lost then. On one machine it is behind by microseconds, so that is
 //! little or nothing; over a network it is more.
 
-#[path = "../shared/primaries.rs"]
-mod primaries;
+#[path = "../shared/sequencer.rs"]
+mod sequencer;
 
 use std::collections::HashSet;
 use std::error::Error;
@@ -26,7 +26,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use gridkv::{Builder, GridKv, ReplicationMode};
+use gridkv::{Builder, GridKv};
 use measured::{Instance, RedisServer};
 use redis::aio::MultiplexedConnection;
 use redis::{AsyncCommands, Client, cmd};
@@ -169,19 +169,15 @@ async fn judge(
 fn member() -> Result<Builder, gridkv::Error> {
     let any = "127.0.0.1:0".parse().expect("an address");
     // The service ends as a whole: nobody is left to take the data.
-    Ok(GridKv::builder()
-        .cores("1")?
-        .replication(ReplicationMode::Log)
-        .peer_listen(any)
-        .shutdown_timeout(Duration::ZERO))
+    Ok(GridKv::builder().cores("1")?.peer_listen(any).shutdown_timeout(Duration::ZERO))
 }
 
 async fn with_gridkv() -> Outcome<[usize; 3]> {
-    let db = member()?.start_async().await?;
-    let seed = db.peer_addr().expect("it is in a cluster").to_string();
-    let (killed, _other) = (Instance::start([&seed])?, Instance::start([&seed])?);
+    let killed = Instance::start(["first"])?;
+    let db = member()?.seeds([killed.address()]).start_async().await?;
+    let _other = Instance::start([killed.address()])?;
     db.ready().await?;
-    primaries::spread(&db).await?;
+    sequencer::wait(&db).await?;
     let kill = async || {
         drop(killed);
         Ok(())
@@ -212,9 +208,9 @@ async fn with_redis() -> Outcome<Option<[usize; 3]>> {
 #[tokio::main]
 async fn main() -> Outcome<()> {
     if let Some(seed) = std::env::args().nth(1) {
-        let db = member()?.seeds([seed]).start_async().await?;
+        let db = member()?.seeds((seed != "first").then_some(seed)).start_async().await?;
         db.ready().await?;
-        return Ok(Instance::run()?);
+        return Ok(Instance::run(db.peer_addr().expect("it is in a cluster"))?);
     }
     println!("{:<26}increments  lost  given twice  refused  unknown   longest wait", "");
     let [acknowledged, lost, again] = with_gridkv().await?;

@@ -7,12 +7,12 @@
 //! 32 clients write and read, each a request per millisecond, and try again what failed. The reference are the same
 //! clients in the seconds before. A read must find the write before it, and in the end every write must be there.
 //!
-//! The killed instance is the primary of a third of the shards. Requests for these wait inside the cluster until
-//! another instance has taken over, so the longest wait is the time of that failover. The instance comes back without
-//! data, and gets a full sync while the others serve.
+//! The killed instance is the primary of all shards. Requests wait inside the cluster until another instance has taken
+//! over, so the longest wait is the time of that failover. The instance comes back without data, and gets a full sync
+//! while the others serve.
 
-#[path = "../shared/primaries.rs"]
-mod primaries;
+#[path = "../shared/sequencer.rs"]
+mod sequencer;
 
 use std::error::Error;
 use std::path::Path;
@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use gridkv::{Builder, GridKv, ReplicationMode};
+use gridkv::{Builder, GridKv};
 use measured::{Instance, Latencies, ScratchDir};
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::sleep;
@@ -78,27 +78,27 @@ async fn client(db: GridKv, name: usize, phase: Arc<AtomicUsize>) -> Outcome<([N
 fn member(dir: &Path) -> Result<Builder, gridkv::Error> {
     let any = "127.0.0.1:0".parse().expect("an address");
     // The service ends as a whole: nobody is left to take the data.
-    let builder = GridKv::builder().cores("1")?.replication(ReplicationMode::Log);
-    Ok(builder.peer_listen(any).dir(dir).shutdown_timeout(Duration::ZERO))
+    Ok(GridKv::builder().cores("1")?.peer_listen(any).dir(dir).shutdown_timeout(Duration::ZERO))
 }
 
 #[tokio::main]
 async fn main() -> Outcome<()> {
     if let [_, seed, dir] = &std::env::args().collect::<Vec<_>>()[..] {
-        let db = member(dir.as_ref())?.seeds([seed]).start_async().await?;
+        let db = member(dir.as_ref())?.seeds((seed != "first").then_some(seed)).start_async().await?;
         db.ready().await?;
-        return Ok(Instance::run()?);
+        return Ok(Instance::run(db.peer_addr().expect("it is in a cluster"))?);
     }
     let dir = ScratchDir::new()?;
-    let db = member(&dir.path().join("1"))?.start_async().await?;
-    let seed = db.peer_addr().expect("it is in a cluster").to_string();
-    let start = |name| {
-        let (seed, dir) = (seed.clone(), dir.path().join(name).display().to_string());
+    let start = |name, seed: &str| {
+        let (seed, dir) = (seed.to_owned(), dir.path().join(name).display().to_string());
         spawn_blocking(move || Instance::start([&seed, &dir]))
     };
-    let (second, _third) = (start("2").await??, start("3").await??);
+    let first = start("1", "first").await??;
+    let db = member(&dir.path().join("2"))?.seeds([first.address()]).start_async().await?;
+    let seed = db.peer_addr().expect("it is in a cluster").to_string();
+    let _third = start("3", &seed).await??;
     db.ready().await?;
-    primaries::spread(&db).await?;
+    sequencer::wait(&db).await?;
 
     let (phase, mut clients) = (Arc::new(AtomicUsize::new(0)), JoinSet::new());
     for name in 0..CLIENTS {
@@ -107,9 +107,9 @@ async fn main() -> Outcome<()> {
     }
     sleep(QUIET).await;
     phase.store(1, Ordering::Relaxed);
-    drop(second);
+    drop(first);
     sleep(AWAY).await;
-    let _second = start("2").await??;
+    let _first = start("1", &seed).await??;
     phase.store(2, Ordering::Relaxed);
     sleep(QUIET).await;
     phase.store(3, Ordering::Relaxed);

@@ -17,8 +17,8 @@
 
 #[path = "../shared/client.rs"]
 mod client;
-#[path = "../shared/primaries.rs"]
-mod primaries;
+#[path = "../shared/sequencer.rs"]
+mod sequencer;
 
 use std::error::Error;
 use std::time::{Duration, Instant};
@@ -129,7 +129,7 @@ async fn measure_cluster(read_leases: bool) -> Outcome<Latencies> {
     }
     let db = &nodes[2];
     db.ready().await?;
-    primaries::spread(db).await?;
+    sequencer::wait(db).await?;
     for key in working_set().take(WORKING_SET) {
         nodes[0].set(&key, "value").await?;
         db.get(key).await?;
@@ -148,7 +148,7 @@ async fn main() -> Outcome<()> {
     };
     let pairs: Vec<_> = (0..KEYS).map(|number| (key(number), "value")).collect();
     for some in pairs.chunks(1000) {
-        db.set_many(some).await?.into_iter().collect::<Result<(), _>>()?;
+        db.set_many_in_parts(some).await?.into_iter().collect::<Result<(), _>>()?;
     }
     if let Some([redis, _]) = &mut redis {
         let _: () = redis.mset(&pairs[..WORKING_SET]).await?;

@@ -103,7 +103,7 @@ async fn main() -> Outcome<()> {
     let keys: Vec<usize> = (0..KEYS).collect();
     for keys in keys.chunks(1000) {
         let pairs: Vec<_> = keys.iter().map(|key| (format!("key:{key}"), value(*key))).collect();
-        for written in nodes[0].set_many(&pairs).await? {
+        for written in nodes[0].set_many_in_parts(&pairs).await? {
             written?;
         }
     }
@@ -135,7 +135,7 @@ async fn main() -> Outcome<()> {
     let mut found = 0;
     for keys in keys.chunks(1000) {
         let names: Vec<_> = keys.iter().map(|key| format!("key:{key}")).collect();
-        let values = nodes[0].get_many(&names).await?;
+        let values = nodes[0].get_many_in_parts(&names).await?;
         found += (0..keys.len()).filter(|at| values.get(*at) == Some(value(keys[*at]).as_bytes())).count();
     }
     let [moved, must, reads, failed] = sums;

@@ -4,7 +4,7 @@
 #![forbid(unsafe_code)]
 
 use std::io::{self, BufRead, BufReader, Read};
-use std::net::{TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -32,7 +32,10 @@ pub fn allow_many_files() {
 ///   returns ◀─────────────────────────── … runs until it is killed, or this process is gone …
 /// ```
 #[derive(Debug)]
-pub struct Instance(Child);
+pub struct Instance {
+    process: Child,
+    address: String,
+}
 
 impl Instance {
     /// Starts one with these arguments, and returns when it is ready.
@@ -42,29 +45,34 @@ impl Instance {
     pub fn start<const N: usize>(arguments: [&str; N]) -> io::Result<Instance> {
         let mut command = Command::new(std::env::current_exe()?);
         // Its input ends with this process, however that ends.
-        let mut instance = Instance(command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?);
-        let mut line = String::new();
-        BufReader::new(instance.0.stdout.take().expect("it is piped")).read_line(&mut line)?;
-        if line.is_empty() {
+        let process = command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
+        let mut instance = Instance { process, address: String::new() };
+        BufReader::new(instance.process.stdout.take().expect("it is piped")).read_line(&mut instance.address)?;
+        if instance.address.is_empty() {
             return Err(io::Error::other("another instance could not start"));
         }
         Ok(instance)
     }
 
-    /// In the other process: says that it is ready, and returns when nobody needs it any more.
+    /// Where other nodes reach it.
+    pub fn address(&self) -> &str {
+        self.address.trim_end()
+    }
+
+    /// In the other process: says that it is ready at this address, and returns when nobody needs it any more.
     ///
     /// # Errors
     /// Its output or input is broken.
-    pub fn run() -> io::Result<()> {
-        println!("ready");
+    pub fn run(address: SocketAddr) -> io::Result<()> {
+        println!("{address}");
         io::stdin().read_to_end(&mut Vec::new()).map(drop)
     }
 }
 
 impl Drop for Instance {
     fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
+        let _ = self.process.kill();
+        let _ = self.process.wait();
     }
 }
 

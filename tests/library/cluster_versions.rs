@@ -12,6 +12,7 @@ use crate::support::until;
 fn an_application_sees_the_mode_the_version_and_the_primaries() {
     let start = |mode, seeds: &[String]| {
         let builder = GridKv::builder().cores("1").unwrap().shards(32).unwrap().shutdown_timeout(Duration::ZERO);
+        let builder = builder.sequence(false);
         builder.peer_listen("127.0.0.1:0".parse().unwrap()).seeds(seeds.to_vec()).replication(mode).start().unwrap()
     };
     let view = |db: &GridKv| block_on(db.cluster_status()).unwrap().unwrap();

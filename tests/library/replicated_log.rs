@@ -19,7 +19,8 @@ fn embedded(cores: usize, seed: Option<&GridKv>) -> GridKv {
         .unwrap()
         .shards(SHARDS as u32)
         .unwrap();
-    let builder = builder.replication(ReplicationMode::Log).peer_listen("127.0.0.1:0".parse().unwrap());
+    // Each node has its share of the primaries.
+    let builder = builder.replication(ReplicationMode::Log).sequence(false).peer_listen("127.0.0.1:0".parse().unwrap());
     let seeds = seed.map(|seed| seed.peer_addr().unwrap().to_string());
     builder.shutdown_timeout(Duration::ZERO).seeds(seeds).start().unwrap()
 }

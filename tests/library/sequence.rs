@@ -14,7 +14,7 @@ pub(crate) fn three(cores: usize) -> Vec<GridKv> {
     for _ in 0..3 {
         let cluster = Some(ClusterConfig { timeout: Duration::from_secs(20), ..ClusterConfig::default() });
         let builder = Builder::from_config(Config { cluster, listen: None, http: None, ..Config::default() });
-        let builder = builder.cores(&cores.min(cpus()).to_string()).unwrap().shards(32).unwrap().sequence(true);
+        let builder = builder.cores(&cores.min(cpus()).to_string()).unwrap().shards(32).unwrap();
         let builder = builder.peer_listen("127.0.0.1:0".parse().unwrap()).shutdown_timeout(Duration::ZERO);
         nodes.push(builder.seeds(nodes.first().map(|seed| seed.peer_addr().unwrap().to_string())).start().unwrap());
     }

@@ -133,7 +133,7 @@ impl EmbeddedCluster {
             let pairs: Vec<Pair<'_>> =
                 numbers.flat_map(|number| [self.data.pair(number), self.data.counter(number)]).collect();
             let node = nodes.next().expect("there is a node").blocking();
-            node.set_many(&pairs)?.into_iter().collect::<Result<(), Error>>()?;
+            node.set_many_in_parts(&pairs)?.into_iter().collect::<Result<(), Error>>()?;
             phase.show(from as f64 / self.data.count as f64, from);
             if interrupt::requested() {
                 return Err(RunFailure::Usage("interrupted".into()));
@@ -168,14 +168,15 @@ pub(crate) fn wait_until_whole(nodes: &[GridKv]) -> Result<(), RunFailure> {
     Ok(())
 }
 
-/// Waits until the primaries are spread over the nodes, and no longer change.
+/// Waits until the primaries are spread over the nodes or on the sequencer, and no longer change.
 pub(crate) fn wait_until_settled(nodes: &[GridKv]) -> Result<(), RunFailure> {
     let (mut settling, deadline) = (Settling::default(), Instant::now() + WHOLE);
     while Instant::now() < deadline && !interrupt::requested() {
-        if let Some(ClusterView { map, .. }) = block_on(nodes[0].cluster_status())? {
+        if let Some(ClusterView { map, sequencer, .. }) = block_on(nodes[0].cluster_status())? {
+            let has_all = sequencer.is_some() && map.placements.iter().all(|it| it.replicas.len() == nodes.len());
             let primaries = map.placements.iter().filter_map(|placement| placement.orderer());
             let primaries: Vec<u64> = primaries.map(|no| no.0.into()).collect();
-            if settling.is_over(Instant::now(), map.epoch, &primaries, nodes.len()) {
+            if settling.is_over(Instant::now(), map.epoch, &primaries, if has_all { 1 } else { nodes.len() }) {
                 return Ok(());
             }
         }

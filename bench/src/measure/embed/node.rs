@@ -173,7 +173,7 @@ pub(crate) fn foreign_get_many(stage: &EmbeddedStage) -> Result<StageOutcome, Ru
     stage.on_threads(&[None; FOREIGN], |mut task| {
         let (db, mut seen) = (stage.db.blocking(), StageTally::default());
         while !task.stopped() {
-            let values = db.get_many(task.walk.block(64))?;
+            let values = db.get_many_in_parts(task.walk.block(64))?;
             (0..values.len()).for_each(|i| seen.value(values.get(i)));
         }
         Ok(seen)
@@ -183,7 +183,7 @@ pub(crate) fn foreign_get_many(stage: &EmbeddedStage) -> Result<StageOutcome, Ru
 async fn get_many(core: CoreHandle, mut task: StageTask, size: usize) -> Result<StageTally, Error> {
     let (mut seen, mut turn) = (StageTally::default(), 0);
     while !task.stopped() {
-        let values = core.get_many(task.walk.block(size)).await?;
+        let values = core.get_many_in_parts(task.walk.block(size)).await?;
         (0..values.len()).for_each(|i| seen.value(values.get(i)));
         if seen.done - turn >= TURN {
             turn = seen.done;

@@ -389,7 +389,7 @@ impl EmbeddedStage {
 fn fill(db: &GridKv, keys: &[Key], value: &[u8]) -> Result<(), RunFailure> {
     for some in keys.chunks(BLOCK) {
         let pairs: Vec<(&Key, &[u8])> = some.iter().map(|key| (key, value)).collect();
-        for written in db.blocking().set_many(&pairs)? {
+        for written in db.blocking().set_many_in_parts(&pairs)? {
             written?;
         }
     }

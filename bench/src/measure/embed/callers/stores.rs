@@ -100,7 +100,10 @@ impl LoadedStore {
             match &store {
                 LoadedStore::Node(_) | LoadedStore::Cluster(..) => {
                     let db = &store.nodes()[0];
-                    db.blocking().set_many(&pairs.collect::<Vec<_>>())?.into_iter().collect::<Result<(), _>>()?
+                    db.blocking()
+                        .set_many_in_parts(&pairs.collect::<Vec<_>>())?
+                        .into_iter()
+                        .collect::<Result<(), _>>()?
                 }
                 LoadedStore::Dashmap(map) => pairs.for_each(|(key, value)| drop(map.insert(key.into(), value))),
                 LoadedStore::Moka(cache) => pairs.for_each(|(key, value)| cache.insert(key.into(), value.into())),
