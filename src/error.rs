@@ -387,11 +387,33 @@ impl From<DiskError> for Error {
     }
 }
 
+/// Where all nodes of a cluster keep their data.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StorageKind {
+    /// In memory only.
+    Memory,
+    /// In files, too.
+    Disk,
+}
+
 impl StartError {
     /// Parses the refusal of a cluster member: the reason, and after the last colon what to do.
     pub(crate) fn refused(text: &str) -> StartError {
         let (why, hint) = text.rsplit_once(": ").map_or((text, None), |(why, hint)| (why, Some(hint.to_owned())));
         StartError::Cluster { why: why.to_owned(), hint }
+    }
+
+    /// Where the cluster keeps its data, if it has refused the node for keeping its own elsewhere.
+    #[doc(hidden)]
+    pub fn storage_of_cluster(&self) -> Option<StorageKind> {
+        let StartError::Cluster { why, .. } = self else { return None };
+        [
+            ("the cluster keeps its data on disk", StorageKind::Disk),
+            ("the cluster keeps its data in memory", StorageKind::Memory),
+        ]
+        .into_iter()
+        .find_map(|(text, kind)| why.contains(text).then_some(kind))
     }
 
     /// Whether another process holds a resource that the node needs, and may release it.

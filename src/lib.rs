@@ -176,7 +176,9 @@ pub use commands::catalog::files::stored_catalog;
 #[doc(hidden)]
 pub use commands::functions::keeping::stored_libraries;
 #[doc(hidden)]
-pub use node::{stand_in::StandInPart, stored::StoredCluster};
+pub use error::StorageKind;
+#[doc(hidden)]
+pub use node::{remembered::DirectorySurvey, stand_in::StandInPart, stored::StoredCluster};
 
 // Programs that name what a release showed of these two keep compiling. Their newer items are not promised.
 #[doc(hidden)]

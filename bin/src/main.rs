@@ -35,6 +35,7 @@ mod secret;
 mod server;
 mod settings;
 mod settings_file;
+mod storage;
 mod switch;
 mod system;
 mod systemd;
@@ -48,7 +49,7 @@ use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use futures_lite::future::block_on;
-use gridkv::config::{Config, TlsMode, format_size, is_on_disk};
+use gridkv::config::{Config, TlsMode, format_size};
 use gridkv::{Builder, Error, GridKv, StartError};
 use refusal::Refusal;
 use reload::Hangups;
@@ -59,8 +60,8 @@ use signal_hook::low_level;
 
 /// An event that the main thread waits for.
 enum End {
-    /// The node has started, or failed to start.
-    Started(Box<Result<GridKv, Error>>),
+    /// The node has started with this backend, or failed to start.
+    Started(Box<Result<(GridKv, String), Error>>),
     /// The process got this signal.
     Signal(i32),
     /// The node stopped by itself: after `SHUTDOWN` or `admin shutdown`, a panic of a core, or a failure.
@@ -69,7 +70,7 @@ enum End {
 
 fn main() -> ExitCode {
     allocator::start();
-    let outcome = match settings::from_process() {
+    let outcome = match settings::from_process(None) {
         Ok(Order::Print(text)) => {
             print!("{text}");
             Ok(())
@@ -104,24 +105,15 @@ fn run(settings: Settings) -> Result<(), Refusal> {
     let hangups = Hangups::listen().map_err(deaf)?;
     logging::start(&settings.log_level, settings.log_format);
     let fitted = settings.fitted.map(|fitted| format!("; {fitted}")).unwrap_or_default();
-    tracing::info!("gridkv-node {} starts{fitted}", env!("BUILD_VERSION"));
+    tracing::info!("gridkv-node {} starts; {}{fitted}", env!("BUILD_VERSION"), storage::describe(&settings.config));
     for warning in &settings.warnings {
         tracing::warn!("{warning}");
     }
     let (sender, ends) = mpsc::channel();
     // Before the cores start, so that a signal during the start is not lost.
     watch_signals(sender.clone()).map_err(deaf)?;
-    let config = Config {
-        allocator: "mimalloc",
-        give_memory_back: allocator::give_back,
-        pages_with_holes: allocator::pages_with_holes,
-        count_allocations: allocator::allocations,
-        build_commit: env!("BUILD_COMMIT"),
-        is_whole_process: true,
-        log_filter: Some(logging::CHANGEABLE),
-        ..settings.config
-    };
-    let (backend, shards, limit) = (config.backend.clone(), config.shards.get(), config.max_memory);
+    let config = settings.config;
+    let (shards, limit) = (config.shards.get(), config.max_memory);
     allocator::fit_to(limit);
     let (core_ports, unixsocket) = (config.core_ports, config.unixsocket.clone());
     let tls = if config.tls_mode() == TlsMode::Required { " --tls --cacert ca.crt" } else { "" };
@@ -130,10 +122,10 @@ fn run(settings: Settings) -> Result<(), Refusal> {
     // clients yet.
     let starter = sender.clone();
     std::thread::spawn(move || {
-        let started = catch_unwind(AssertUnwindSafe(|| Builder::from_config(config).read_cache(0).start()));
+        let started = catch_unwind(AssertUnwindSafe(|| start_as_its_cluster(config)));
         drop(starter.send(End::Started(Box::new(started.unwrap_or(Err(Error::Panicked))))));
     });
-    let db = match ends.recv().expect("the thread that watches signals holds a sender for ever") {
+    let (db, backend) = match ends.recv().expect("the thread that watches signals holds a sender for ever") {
         // A service manager would start the node again after a failure.
         End::Started(started) if matches!(*started, Err(Error::Start(StartError::ShutDown))) => {
             tracing::info!("stopped before the node was ready");
@@ -167,6 +159,45 @@ fn run(settings: Settings) -> Result<(), Refusal> {
     })?;
     tracing::info!("stopped");
     Ok(())
+}
+
+/// Starts the node, and returns its backend, too. A node without a named backend that its cluster refuses starts again
+/// with the cluster's.
+fn start_as_its_cluster(config: Config) -> Result<(GridKv, String), Error> {
+    let (backend, dir) = (config.backend.clone(), config.cluster.as_ref().and_then(|cluster| cluster.dir.clone()));
+    let refusal = match start(config) {
+        Err(Error::Start(refusal)) => refusal,
+        started => return started,
+    };
+    match refusal.storage_of_cluster().map(|kind| settings::from_process(Some(kind))) {
+        Some(Ok(Order::Run(again))) if again.config.backend != backend => {
+            if let Some(unused) = dir.filter(|_| again.config.cluster.as_ref().is_some_and(|it| it.dir.is_none())) {
+                // It stays if anything is in it.
+                let _ = std::fs::remove_dir(unused);
+            }
+            tracing::info!(
+                "this node starts again with the backend of its cluster: {}",
+                storage::describe(&again.config)
+            );
+            start(again.config)
+        }
+        _ => Err(refusal.into()),
+    }
+}
+
+fn start(config: Config) -> Result<(GridKv, String), Error> {
+    let config = Config {
+        allocator: "mimalloc",
+        give_memory_back: allocator::give_back,
+        pages_with_holes: allocator::pages_with_holes,
+        count_allocations: allocator::allocations,
+        build_commit: env!("BUILD_COMMIT"),
+        is_whole_process: true,
+        log_filter: Some(logging::CHANGEABLE),
+        ..config
+    };
+    let backend = config.backend.clone();
+    Ok((Builder::from_config(config).read_cache(0).start()?, backend))
 }
 
 /// Two signals within this time are one order: `timeout` signals the process, and then its whole group.
@@ -229,9 +260,8 @@ fn announce(
         0 => "no memory limit (set one: --maxmemory 4gb)".to_owned(),
         limit => format!("at most {} of data", format_size(limit)),
     };
-    let disk = if is_on_disk(backend) { "" } else { ", data in memory only (on disk: --backend file)" };
     let version = env!("CARGO_PKG_VERSION");
-    tracing::info!(shards, backend, "gridkv-node {version} runs on {place}, {memory}{disk}");
+    tracing::info!(shards, backend, "gridkv-node {version} runs on {place}, {memory}");
 
     let address = |addr: Option<std::net::SocketAddr>| addr.map_or("none".to_owned(), |addr| addr.to_string());
     let ready = match db.resp_addr() {

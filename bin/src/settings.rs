@@ -17,12 +17,12 @@ use std::path::Path;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, ArgAction, ArgMatches, Command};
-use gridkv::config::table::{ProcessConfig, RETIRED, SETTINGS, Setting};
+use gridkv::config::table::{ProcessConfig, RETIRED, SETTINGS, Setting, UNSAID_ORIGINS};
 use gridkv::config::{
     BackupSchedule, DataConfig, Fsync, PipelineOrder, SCRATCH_BACKEND, Secret, SystemMemory, format_size, is_on_disk,
 };
 use gridkv::trust::exposure;
-use gridkv::{ConfigError, EvictionPolicy};
+use gridkv::{ConfigError, DirectorySurvey, EvictionPolicy, StorageKind};
 use gridkv_net::text::password::{self, PasswordFile};
 use toml::Value;
 
@@ -42,6 +42,7 @@ use crate::offline::{self, DirectoryOrder};
 use crate::refusal::Refusal;
 use crate::secret;
 use crate::settings_file::{self, closest};
+use crate::storage;
 
 /// What the process must do.
 #[derive(Debug)]
@@ -115,8 +116,9 @@ impl Given {
 
 /// Reads the command line and environment of this process.
 ///
-/// An invalid command line ends the process with code 2; `--help` ends it with 0.
-pub(crate) fn from_process() -> Result<Order, Refusal> {
+/// An invalid command line ends the process with code 2; `--help` ends it with 0. `of_cluster` is known once a cluster
+/// has refused the node for its backend.
+pub(crate) fn from_process(of_cluster: Option<StorageKind>) -> Result<Order, Refusal> {
     let matches = command().try_get_matches().unwrap_or_else(|error| misunderstood(&error));
     if let Some(("admin", below)) = matches.subcommand() {
         return Ok(Order::Admin(admin::request(below)));
@@ -149,7 +151,7 @@ pub(crate) fn from_process() -> Result<Order, Refusal> {
     }
     let environment: HashMap<String, OsString> =
         std::env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, value))).collect();
-    from(&matches, &environment, SystemMemory::read())
+    from(&matches, &environment, SystemMemory::read(), of_cluster)
 }
 
 /// Ends the process with an error. Suggests the right setting if the name is misspelled or Redis's.
@@ -212,8 +214,8 @@ pub(crate) fn command() -> Command {
         .after_help(
             "Every setting can also be an environment variable (GRIDKV_MAXMEMORY=4gb) or a line of the file that \
              --config names (maxmemory = \"4gb\"). A flag beats the environment, which beats the file.\n\n\
-             Stop it with Ctrl-C, SIGTERM, or the command SHUTDOWN. Data outlives it only with the backends \
-             `file` and `tiered`.",
+             Stop it with Ctrl-C, SIGTERM, or the command SHUTDOWN. It keeps its data in ./gridkv-data, unless \
+             --dir or --backend says otherwise.",
         )
         .arg(
             Arg::new("config")
@@ -265,12 +267,18 @@ pub(crate) fn command() -> Command {
 /// The defaults of the process.
 fn defaults() -> ProcessConfig {
     let mut told = ProcessConfig::default();
-    add_cluster(&mut told).and_then(|()| complete(&mut told)).expect("the defaults make sense");
+    storage::choose(&mut told, |_| false, |_| DirectorySurvey::default(), None);
+    add_cluster(&mut told, false).and_then(|()| complete(&mut told)).expect("the defaults make sense");
     told
 }
 
 /// Combines the layers.
-fn from(flags: &ArgMatches, environment: &HashMap<String, OsString>, system: SystemMemory) -> Result<Order, Refusal> {
+fn from(
+    flags: &ArgMatches,
+    environment: &HashMap<String, OsString>,
+    system: SystemMemory,
+    of_cluster: Option<StorageKind>,
+) -> Result<Order, Refusal> {
     let variable = |name: &str| -> Result<Option<String>, Refusal> {
         let Some(value) = environment.get(name) else { return Ok(None) };
         let text = value.to_str().ok_or_else(|| Refusal::new(format!("{name}: its value is not UTF-8 text")))?;
@@ -363,7 +371,8 @@ fn from(flags: &ArgMatches, environment: &HashMap<String, OsString>, system: Sys
     if origin("read_quorum").is_none() {
         told.cluster.read_quorum = majority;
     }
-    add_cluster(&mut told)?;
+    let found = storage::choose(&mut told, |name| origin(name).is_some(), DirectorySurvey::of, of_cluster);
+    add_cluster(&mut told, origin("peer_listen").is_some() || found.has_peers)?;
     let fitted = system.group.map(|group| told.node.fit_into_group(group, |name| origin(name).is_some()));
     let fitted = fitted.unwrap_or_default();
     let wanted = told.node.limits.max_value;
@@ -376,12 +385,12 @@ fn from(flags: &ArgMatches, environment: &HashMap<String, OsString>, system: Sys
     let longest = told.node.limits.max_value;
     if longest < wanted && origin("max_value").is_some() {
         warnings.push(format!(
-            "max_value is lowered to {}: nodes of a cluster do not send longer values to each other (without a \
-             cluster: --peer-listen none)",
+            "max_value is lowered to {}: nodes of a cluster do not send longer values to each other (a node that \
+             never has peers: --peer-listen none)",
             format_size(longest as u64)
         ));
     }
-    let unsaid = |name: &str| if fitted.contains(&name) { "control group" } else { "default" }.to_owned();
+    let unsaid = |name: &str| UNSAID_ORIGINS[usize::from(fitted.contains(&name))].to_owned();
     let by_other_name = |name: &str| ORDER_NAMES.into_iter().filter(|_| ORDER_NAMES.contains(&name)).find_map(origin);
     let source = |name: &str| origin(name).or_else(|| by_other_name(name)).unwrap_or_else(|| unsaid(name));
     let of_file =
@@ -410,11 +419,12 @@ fn describe_fitted(told: &ProcessConfig, group: u64, names: &[&str]) -> Option<S
     (!values.is_empty()).then(|| format!("the control group limits memory to {group}, so this node takes {values}"))
 }
 
-/// Adds the cluster to the node's configuration.
-fn add_cluster(told: &mut ProcessConfig) -> Result<(), Refusal> {
+/// Adds the cluster to the node's configuration. `has_port`: the peer port is given, or the directory has peers.
+fn add_cluster(told: &mut ProcessConfig, has_port: bool) -> Result<(), Refusal> {
     match told.peer_listen {
         Some(peer_listen) => {
             told.cluster.peer_listen = peer_listen;
+            told.cluster.has_peer_port = has_port || !told.cluster.seeds.is_empty() || told.cluster.advertise.is_some();
             told.node.cluster = Some(told.cluster.clone());
         }
         None if told.cluster.seeds.is_empty() => told.node.cluster = None,
@@ -582,7 +592,7 @@ mod tests {
     use std::fs;
     use std::time::Duration;
 
-    use gridkv::config::{ClusterConfig, Fsync, RequestLimits};
+    use gridkv::config::{Fsync, RequestLimits};
 
     use super::*;
     use crate::settings_file::tests::parsed;
@@ -591,7 +601,7 @@ mod tests {
     fn order(flags: &[&str], variables: &[(&str, &str)]) -> Result<Order, Refusal> {
         let matches = command().try_get_matches_from([&["gridkv-node"], flags].concat()).expect("a good command line");
         let environment = variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).into())).collect();
-        from(&matches, &environment, SystemMemory::default())
+        from(&matches, &environment, SystemMemory::default(), None)
     }
 
     fn settings(flags: &[&str], variables: &[(&str, &str)]) -> Settings {
@@ -690,6 +700,7 @@ mod tests {
             ("maxmemory", "4gb"),
             ("hash_seed", "18446744073709551615"),
             ("peer_listen", "[::1]:3"),
+            ("insecure", "yes"),
             ("seed", "one.example:7380,[::1]:4"),
             ("advertise", "192.0.2.1:5"),
             ("advertise_client", "192.0.2.1:6"),
@@ -761,15 +772,18 @@ mod tests {
         assert_eq!(settings(&alone, &[]).config.data.unwrap().fsync, Fsync::Always);
         assert!(printed(&alone, &[]).contains("fsync = \"always\""), "{}", printed(&alone, &[]));
         // With data in memory, the directory only stores the cluster's state, no data.
-        assert_eq!(settings(&["--dir", "/var/lib/gridkv"], &[]).config.data, None);
+        assert_eq!(settings(&["--dir", "/var/lib/gridkv", "--backend", "memory"], &[]).config.data, None);
     }
 
     #[test]
     fn data_on_disk_that_cannot_be_is_refused() {
         for (flags, said, hint) in [
-            (&["--fsync", "always"][..], "fsync: the backend \"memory-sharded\" keeps nothing", "`backend = file`"),
+            (
+                &["--fsync", "always", "--dir", ""][..],
+                "fsync: the backend \"memory-sharded\" keeps nothing",
+                "`backend = file`",
+            ),
             (&["--backend", "memory", "--fsync", "5s", "--dir", "d"], "fsync: the backend \"memory\"", "leave `fsync`"),
-            (&["--backend", "file", "--peer-listen", "none"], "dir: the backend `file` needs a directory", "set `dir`"),
             (
                 &["--backend", "file", "--dir", "", "--peer-listen", "none"],
                 "dir: the backend `file` needs",
@@ -805,7 +819,9 @@ mod tests {
 
     #[test]
     fn a_node_stands_alone_when_it_is_told_so() {
-        assert_eq!(settings(&[], &[]).config.cluster, Some(ClusterConfig::default()));
+        let has_port = |flags: &[&str]| settings(flags, &[]).config.cluster.unwrap().has_peer_port;
+        assert!(!has_port(&[]) && !has_port(&["--replicas", "5"]));
+        assert!(has_port(&["--seed", "a:1"]) && has_port(&["--peer-listen", "127.0.0.1:7380"]));
         assert_eq!(settings(&["--peer-listen", "none", "--zone", "z"], &[]).config.cluster, None);
         assert!(printed(&["--peer-listen", "none"], &[]).contains("peer_listen = \"none\""));
         let error = order(&["--peer-listen", "none", "--seed", "a:1"], &[]).unwrap_err();
@@ -898,7 +914,7 @@ mod tests {
     #[test]
     fn words_of_the_program_may_be_in_any_letter_case() {
         let typed = printed(&["--backend=Memory_Sharded", "--log-level=NOTICE", "--log-format=Text"], &[]);
-        assert_eq!(without_source(&typed), without_source(&printed(&[], &[])));
+        assert_eq!(without_source(&typed), without_source(&printed(&["--backend=memory-sharded"], &[])));
     }
 
     /// Rewrites a document if its content is outdated.

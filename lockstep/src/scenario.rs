@@ -192,6 +192,7 @@ impl Scenario {
         }
         let folder = (self.is_cluster() || self.is_on_disk()).then_some(("dir", "/node"));
         let fixed = [("io", "poll"), ("insecure", "yes"), ("spin", "0"), ("shards", "32")].into_iter().chain(folder);
+        let fixed = fixed.chain([("backend", "memory-sharded")]);
         let given = overrides.iter().map(|it| it.split_once('=').unwrap_or((it, "yes")));
         flags.extend(fixed.chain(self.settings.clone()).map(|(name, value)| (name, value.to_owned())));
         flags.extend(given.map(|(name, value)| (name, value.to_owned())));

@@ -46,8 +46,8 @@ pub struct GossipCounters {
 /// The gossip socket of a node, on one core.
 #[derive(Debug)]
 pub struct Gossip {
-    socket: UdpSocket,
-    watch: WatchId,
+    /// `None` on a node without a peer port.
+    socket: Option<(UdpSocket, WatchId)>,
     buf: Box<[u8; MAX_DATAGRAM + 1]>,
     seal: Option<Seal>,
     protection: LinkProtection,
@@ -71,9 +71,13 @@ impl Gossip {
             Ok((socket, watched))
         };
         let (socket, watched) = bound().map_err(|source| listen_error(addr, source))?;
-        let watch = ring.watch(watched.into());
-        let (buf, sealed) = (Box::new([0; MAX_DATAGRAM + 1]), Vec::new());
-        Ok(Gossip { socket, watch, buf, seal, protection, sealed, counters: GossipCounters::default() })
+        Ok(Gossip { socket: Some((socket, ring.watch(watched.into()))), protection, ..Gossip::closed(seal) })
+    }
+
+    /// For a node without a peer port. It receives nothing, and what it sends is lost.
+    pub fn closed(seal: Option<Seal>) -> Gossip {
+        let (buf, counters) = (Box::new([0; MAX_DATAGRAM + 1]), GossipCounters::default());
+        Gossip { socket: None, buf, seal, protection: LinkProtection::Secure, sealed: Vec::new(), counters }
     }
 
     /// Seals with another secret from now on, if datagrams are sealed.
@@ -90,7 +94,8 @@ impl Gossip {
     pub fn sender(&self) -> io::Result<GossipSender> {
         let seal = self.seal.as_ref().map(Seal::for_sending).transpose().map_err(io::Error::other)?;
         let sends_plain = seal.is_none() || self.protection == LinkProtection::Either;
-        Ok(GossipSender { socket: self.socket.try_clone()?, seal, sends_plain })
+        let socket = self.socket.as_ref().map(|(socket, _)| socket.try_clone()).transpose()?;
+        Ok(GossipSender { socket, seal, sends_plain })
     }
 
     /// What seals the datagrams.
@@ -100,18 +105,19 @@ impl Gossip {
 
     /// The local address, with the actual port.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.socket.local_addr()
+        self.socket.as_ref().ok_or(io::ErrorKind::NotConnected)?.0.local_addr()
     }
 
     /// Whether this event is for [`Gossip::receive`].
     pub fn owns(&self, event: &RingEvent<'_>) -> bool {
-        matches!(event, RingEvent::Readable { watch } if *watch == self.watch)
+        matches!(event, RingEvent::Readable { watch } if self.socket.as_ref().is_some_and(|(_, own)| own == watch))
     }
 
     /// Receives waiting datagrams, up to the limit per turn, and passes each to `on`.
     pub fn receive(&mut self, mut on: impl FnMut(SocketAddr, &[u8])) {
+        let Some((socket, _)) = &self.socket else { return };
         for _ in 0..PER_TURN {
-            match self.socket.recv_from(&mut self.buf[..]) {
+            match socket.recv_from(&mut self.buf[..]) {
                 Ok((len, _)) if len > MAX_DATAGRAM => self.counters.too_long += 1,
                 Ok((len, from)) => {
                     let datagram = &mut self.buf[..len];
@@ -161,7 +167,8 @@ impl Gossip {
             }
             None => bytes,
         };
-        if bytes.len() <= MAX_DATAGRAM && self.socket.send_to(bytes, to).is_ok_and(|sent| sent == bytes.len()) {
+        let socket = self.socket.as_ref().filter(|_| bytes.len() <= MAX_DATAGRAM);
+        if socket.is_some_and(|(socket, _)| socket.send_to(bytes, to).is_ok_and(|sent| sent == bytes.len())) {
             self.counters.sent += 1;
         } else {
             self.counters.send_errors += 1;
@@ -177,7 +184,7 @@ impl Gossip {
 /// Sends datagrams from a [`Gossip`]'s socket, on any thread.
 #[derive(Debug)]
 pub struct GossipSender {
-    socket: UdpSocket,
+    socket: Option<UdpSocket>,
     seal: Option<Seal>,
     sends_plain: bool,
 }
@@ -185,11 +192,12 @@ pub struct GossipSender {
 impl GossipSender {
     /// Sends a datagram to each address. One that cannot be sent is lost.
     pub fn send(&mut self, to: &[SocketAddr], bytes: &[u8]) {
+        let Some(socket) = &self.socket else { return };
         let mut sealed = Vec::new();
         self.seal.iter_mut().for_each(|seal| seal.seal(bytes, &mut sealed));
         for datagram in self.sends_plain.then_some(bytes).into_iter().chain(self.seal.is_some().then_some(&sealed[..]))
         {
-            to.iter().for_each(|to| _ = self.socket.send_to(datagram, to));
+            to.iter().for_each(|to| _ = socket.send_to(datagram, to));
         }
     }
 }

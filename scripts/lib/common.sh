@@ -92,15 +92,6 @@ http_body() {
     exec 3<&-
 }
 
-# choose_server_mode FLAG...: sets `server_mode` to the flags that make a node one plain server. It stays empty if the
-# user's flags or variables may choose the mode, or ask for ports that only clients of Redis Cluster use.
-# shellcheck disable=SC2034 # The caller reads it.
-choose_server_mode() {
-    server_mode=(--server-mode standalone)
-    if [[ " $* " =~ \ --(server-mode|core-ports|config)[\ =] ]]; then server_mode=(); fi
-    if [ -n "${GRIDKV_SERVER_MODE:-}${GRIDKV_CORE_PORTS:-}${GRIDKV_CONFIG:-}" ]; then server_mode=(); fi
-}
-
 # cores_up_to N: how many cores to give a node, N or what this process may use.
 cores_up_to() {
     local here

@@ -10,6 +10,7 @@ many; the difference leaves out the start and the end. Flags after `--` go to th
 
 import argparse
 import itertools
+import os
 import socket
 import subprocess
 import sys
@@ -79,7 +80,9 @@ def count(program: list[str], case: str, requests: int, pipeline: int, given: ar
         ports = ["--listen", "127.0.0.1:0", "--http", "none", "--peer-listen", "none", "--unixsocket", str(path)]
         # Few versions of valgrind run io_uring, and a core that spins would count its waiting.
         command = [*valgrind, f"--{tool}-out-file={counts}", *program, *ports, "--io", "poll", "--spin", "0us"]
-        with log.open("wb") as output, subprocess.Popen(command, stdout=output, stderr=output) as node:
+        # A flag in `program` beats it.
+        variables = {**os.environ, "GRIDKV_BACKEND": "memory-sharded"}
+        with log.open("wb") as output, subprocess.Popen(command, stdout=output, stderr=output, env=variables) as node:
             try:
                 with ExitStack() as stack:
                     servers = [stack.enter_context(connect(node, path, log)) for _ in range(given.connections)]

@@ -42,7 +42,7 @@ provide() {
 can_use_io_uring() {
     local log pid
     log=$(mktemp)
-    "$GRIDKV_NODE" --io io_uring --cores 1 --listen 127.0.0.1:0 --http none --peer-listen none >"$log" 2>&1 &
+    "$GRIDKV_NODE" --io io_uring --cores 1 --listen 127.0.0.1:0 --http none --backend memory >"$log" 2>&1 &
     pid=$!
     until grep -q ready: "$log" || ! kill -0 "$pid" 2>/dev/null; do sleep 0.1; done
     rm "$log"

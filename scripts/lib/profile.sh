@@ -56,6 +56,7 @@ train() (
     shift 4
     # The load must not reach the directory or the cluster that a variable names.
     unset "${!GRIDKV_@}" REDISCLI_AUTH
+    local -x GRIDKV_BACKEND=memory
     pids=()
     trap 'kill -KILL "${pids[@]}" 2>/dev/null || true' EXIT
     for ((n = 0; n < nodes; n++)); do

@@ -9,7 +9,7 @@ test_redis_suite() {
     ensure_redis_suite
     port=$(free_port)
     http=$(free_port "$port")
-    "$program" --listen "127.0.0.1:$port" --http "127.0.0.1:$http" --peer-listen none \
+    "$program" --listen "127.0.0.1:$port" --http "127.0.0.1:$http" --peer-listen none --backend memory \
         --cores "$(cores_up_to 2)" >"$log" 2>&1 &
     # Not local: the trap runs when the function is over.
     pid=$!
@@ -41,7 +41,7 @@ test_redis_suite_on_cluster() {
         peer=$(free_port "$http")
         log=$TARGET/test-logs/redis-suite-node-$n.log
         "$program" --listen "127.0.0.1:$port" --http "127.0.0.1:$http" --peer-listen "127.0.0.1:$peer" "${seeds[@]}" \
-            --cores "$(cores_up_to 2)" >"$log" 2>&1 &
+            --backend memory --insecure --cores "$(cores_up_to 2)" >"$log" 2>&1 &
         pids+=($!)
         wait_for_node $! "$http" 30 "$log"
         seeds=(--seed "127.0.0.1:$peer")

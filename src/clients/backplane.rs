@@ -228,7 +228,7 @@ impl CoreFacts for CoreBackplane<'_> {
         let settings = &self.state.settings;
         NodeAppearance {
             is_cluster: settings.config.shows_cluster(),
-            denies_cluster: settings.config.server_mode == ServerMode::Standalone,
+            denies_cluster: settings.config.mode() == ServerMode::Standalone,
             is_replica: settings.facts.is_listed_replica.load(Ordering::Relaxed),
             version: settings.config.redis_version,
         }

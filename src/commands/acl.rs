@@ -17,8 +17,9 @@ use gridkv_engine::reply::Reply;
 use crate::clients::Caller;
 use crate::clock::random_seed;
 use crate::cluster::catalog::CatalogChange;
-use crate::commands::{Answered, Refused, catalog, integer, word};
+use crate::commands::{Answered, Refused, catalog, function_file, integer, word};
 use crate::config::Config;
+use crate::config::settings::GIVE_SECRET;
 use crate::cores::CoreRc;
 use crate::cores::gather::{each_core, on_core};
 use crate::data::CoreState;
@@ -32,8 +33,8 @@ const PASSWORD_BITS: i64 = 256;
 const MOST_BITS: i64 = 4096;
 const NO_FILE: &str = "ERR This Redis instance is not configured to use an ACL file. Users made with ACL SETUSER are \
                        lost when it stops; start it with the setting `aclfile` to keep them";
-const SHARED_WITHOUT_FILE: &str = "ERR This Redis instance is not configured to use an ACL file. It needs none: its \
-                                   cluster keeps the users";
+const SHARED_WITHOUT_FILE: &str = "ERR This Redis instance is not configured to use an ACL file. It needs none: \
+                                   the node keeps its users by itself";
 
 /// Answers `ACL` and its subcommands.
 pub(crate) async fn answer(
@@ -143,19 +144,17 @@ pub(super) fn shared_change(state: &CoreState, users: &NodeUsers, all: &CatalogC
     users.shared_since(Some(&state.users), &all.users, random_seed())
 }
 
-/// Refuses users with whom everybody could log in as `default` from other machines. With `insecure` that may be wanted,
-/// and is logged.
+/// Refuses users with whom everybody could log in as `default` from other machines, and those around whom the peer port
+/// would lead. With `insecure` that may be wanted, and is logged.
 fn check_openness(config: &Config, before: &NodeUsers, after: &NodeUsers) -> Result<(), String> {
-    let opens = before.need_login() && !after.need_login();
-    match config.find_open_port(false) {
-        Err(open) if opens && config.insecure => tracing::warn!("insecure: {}", open.problem),
-        Err(open) if opens => {
-            let problem = open.problem;
-            return Err(format!("ERR {problem}: give the user 'default' a password, or turn it off"));
-        }
-        _ => {}
-    }
-    Ok(())
+    let (found, cure) = if before.need_login() && !after.need_login() {
+        (config.find_open_port(false), "give the user 'default' a password, or turn it off")
+    } else if !before.keep_strangers_out() && after.keep_strangers_out() {
+        (config.find_way_around(true), GIVE_SECRET)
+    } else {
+        return Ok(());
+    };
+    config.tolerate(found).map_err(|open| format!("ERR {}: {cure}", open.problem))
 }
 
 /// Gives `default` the password that `CONFIG SET requirepass` has set.
@@ -168,7 +167,8 @@ pub(crate) async fn follow_requirepass(core: &CoreRc, caller: &Caller) -> Result
 }
 
 fn path(core: &CoreRc) -> Result<PathBuf, Refused> {
-    let why = if catalog::is_shared(core) { SHARED_WITHOUT_FILE } else { NO_FILE };
+    let is_kept = catalog::is_shared(core) || !core.clustered && function_file::dir_of(core).is_some();
+    let why = if is_kept { SHARED_WITHOUT_FILE } else { NO_FILE };
     core.state.borrow().settings.config.aclfile.clone().ok_or(why.into())
 }
 

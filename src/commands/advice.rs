@@ -111,7 +111,11 @@ fn advice(view: &NodeView) -> Option<String> {
         () if missing > 0 => {
             let peer = map.member(view.me)?.about.peer;
             let nodes = if missing == 1 { "node" } else { "nodes" };
-            format!("for {} copies start {missing} more {nodes} with `--seed {peer}`", map.quorums.n)
+            let (first, peer) = match peer.port() {
+                0 => ("restart this node with `--peer-listen ADDRESS`, and ", "ADDRESS".to_owned()),
+                _ => ("", peer.to_string()),
+            };
+            format!("for {} copies {first}start {missing} more {nodes} with `--seed {peer}`", map.quorums.n)
         }
         () => return doubtful_zones(view).or_else(|| zone_advice(view)),
     })

@@ -73,6 +73,7 @@ pub(crate) async fn set(core: &CoreRc, caller: &Caller, args: &[&[u8]], out: &mu
         }
     }
     let sets_password = changes.iter().any(|(place, _)| is_password(*place));
+    let lasts = changes.iter().any(|(place, _)| Parameter::Changeable(*place).is_shared());
     catalog::applying::give_settings(core, changes).await;
     if (sets_memory || sets_all_memory)
         && let Some(warning) = core.state.borrow().settings.config.memory_warning(SystemMemory::read())
@@ -81,6 +82,8 @@ pub(crate) async fn set(core: &CoreRc, caller: &Caller, args: &[&[u8]], out: &mu
     }
     if sets_password {
         acl::follow_requirepass(core, caller).await?;
+    } else if lasts {
+        catalog::files::keep_restored(core, false).await?;
     }
     out.ok();
     Ok(())

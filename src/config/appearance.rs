@@ -9,17 +9,58 @@ use crate::error::ConfigError;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ServerMode {
-    /// A node that can have peers, or has ports for its cores, answers the clients of Redis Cluster.
-    #[default]
+    /// Also answers the clients of Redis Sentinel; and those of Redis Cluster, if the node has a
+    /// [cluster](Config::cluster) or ports for its cores.
     Auto,
     /// One plain server, however many nodes there are. Clients of Redis Cluster cannot connect.
     Standalone,
+    /// `Auto` with [`Config::core_ports`]. Otherwise the mode that the node's directory remembers, or that of the
+    /// cluster which it joins. A new cluster is `Standalone`.
+    #[default]
+    Inherited,
+}
+
+impl ServerMode {
+    /// As the setting is written.
+    pub(crate) fn word(self) -> &'static str {
+        match self {
+            ServerMode::Auto => "auto",
+            ServerMode::Standalone => "standalone",
+            ServerMode::Inherited => "",
+        }
+    }
 }
 
 impl Config {
+    /// The mode that the settings ask for, if they ask for one.
+    pub(crate) fn named_mode(&self) -> Option<ServerMode> {
+        match self.server_mode {
+            ServerMode::Inherited => (self.core_ports != 0).then_some(ServerMode::Auto),
+            named => Some(named),
+        }
+    }
+
+    /// The mode in force.
+    pub(crate) fn mode(&self) -> ServerMode {
+        self.named_mode().unwrap_or(self.inherited_mode)
+    }
+
     /// Whether the node has a cluster, and lets clients know.
     pub(crate) fn shows_cluster(&self) -> bool {
-        self.cluster.is_some() && self.server_mode == ServerMode::Auto
+        self.cluster.is_some() && self.mode() == ServerMode::Auto
+    }
+
+    /// Whether the ports for data answer `SENTINEL`.
+    pub(crate) fn shows_sentinel(&self) -> bool {
+        self.mode() == ServerMode::Auto
+            || !self.sentinel_name.is_empty()
+            || self.sentinel_listen.or(self.advertise_sentinel).is_some()
+            || self.sentinel_password.is_some()
+    }
+
+    /// The name under which Sentinel clients ask for a node.
+    pub(crate) fn master_name(&self) -> &str {
+        if self.sentinel_name.is_empty() { "mymaster" } else { &self.sentinel_name }
     }
 
     /// The name to which clients are sent, if there is one.
@@ -30,7 +71,7 @@ impl Config {
     pub(crate) fn validate_appearance(&self) -> Result<(), ConfigError> {
         // Clients split the message `+switch-master` at spaces.
         let name = &self.sentinel_name;
-        if !(1..=128).contains(&name.len()) || name.contains(|it: char| it.is_whitespace() || it.is_control()) {
+        if name.len() > 128 || name.contains(|it: char| it.is_whitespace() || it.is_control()) {
             return Err(ConfigError::new("sentinel_name", "a name is one word of at most 128 bytes")
                 .with_hint("for example `mymaster`"));
         }
@@ -60,7 +101,7 @@ impl Config {
         }
         let Some(own) = self.sentinel_listen else { return Ok(()) };
         let refuse = |problem: String, hint| Err(ConfigError::new("sentinel_listen", problem).with_hint(hint));
-        let peer = self.cluster.as_ref().map(|cluster| cluster.peer_listen);
+        let peer = self.peer_port();
         for (name, addr) in [("listen", self.listen), ("http", self.http), ("peer_listen", peer)] {
             let Some(addr) = addr.filter(|addr| addr.port() == own.port() && own.port() != 0) else { continue };
             if addr.ip() == own.ip() || addr.ip().is_unspecified() || own.ip().is_unspecified() {

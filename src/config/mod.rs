@@ -8,6 +8,7 @@ mod appearance;
 mod budget;
 mod hints;
 mod path;
+mod protection;
 pub(crate) mod settings;
 mod system;
 #[doc(hidden)]
@@ -161,7 +162,8 @@ pub struct Config {
     /// Each setting of the program that runs the node: its name, its value and where that is from. Default: none.
     #[doc(hidden)]
     pub origins: Vec<(&'static str, String, String)>,
-    /// The name under which clients of Redis Sentinel ask for a node. Default: `mymaster`.
+    /// The name under which clients of Redis Sentinel ask for a node. With one, the ports for data answer
+    /// `SENTINEL`, too. Default: empty, for `mymaster` wherever another setting turns Sentinel on.
     pub sentinel_name: String,
     /// Address of a port that is a Redis Sentinel and nothing else. With it, this node reports the role of a replica
     /// unless it is the one that Sentinel clients are sent to. It takes writes in any case. Default: `None`.
@@ -170,8 +172,11 @@ pub struct Config {
     pub advertise_sentinel: Option<SocketAddr>,
     /// The password of that port. Default: it needs no login.
     pub sentinel_password: Option<Secret>,
-    /// Which kind of Redis server clients see. Default: [`ServerMode::Auto`].
+    /// Which kind of Redis server clients see. Default: [`ServerMode::Inherited`].
     pub server_mode: ServerMode,
+    /// What that default stands for. The node sets it at its start.
+    #[doc(hidden)]
+    pub inherited_mode: ServerMode,
     /// Password of the user `default`, which RESP clients must give (`AUTH`). Default: no password.
     pub requirepass: Option<Secret>,
     /// The user that the node logs in as at a server that it follows; empty for the default one.
@@ -207,7 +212,8 @@ pub struct Config {
     pub tls_clients: Option<TlsMode>,
     /// The authorities that sign the certificates of clients: a PEM file. Default: `None`, that of the secret.
     pub tls_client_ca: Option<PathBuf>,
-    /// Opens ports that other machines can reach although nothing protects them. Default: false.
+    /// Opens ports that other machines can reach although nothing protects them, and a peer port without a secret
+    /// beside a password. Default: false.
     pub insecure: bool,
     /// The file of users, in Redis's format. Default: none; there is only `default`, who may do everything.
     pub aclfile: Option<PathBuf>,
@@ -319,6 +325,10 @@ pub struct ClusterConfig {
     /// Listening address for other nodes: peer links over TCP and gossip over UDP, on the same port; port 0 picks
     /// a free port. Default: 127.0.0.1:7380.
     pub peer_listen: SocketAddr,
+    /// Whether the node listens there. If not, it is a cluster of one that nobody can join, as `gridkv-node` is by
+    /// default. Default: true.
+    #[doc(hidden)]
+    pub has_peer_port: bool,
     /// The address that other nodes use, if it differs from the listening address, as behind NAT. Without it a node on
     /// 0.0.0.0 or `[::]` takes the address of its machine that reaches a seed.
     pub advertise: Option<SocketAddr>,
@@ -368,6 +378,7 @@ impl Default for ClusterConfig {
     fn default() -> ClusterConfig {
         ClusterConfig {
             peer_listen: SocketAddr::from(([127, 0, 0, 1], 7380)),
+            has_peer_port: true,
             advertise: None,
             advertise_client: None,
             seeds: Vec::new(),
@@ -499,12 +510,6 @@ impl Default for RequestLimits {
     }
 }
 
-/// Whether other machines may be able to connect to `addr`. Nothing else is guessed about the network: containers and
-/// tunnels make a friend look like a stranger, and a stranger like a friend.
-fn is_reachable(addr: &SocketAddr) -> bool {
-    !addr.ip().to_canonical().is_loopback()
-}
-
 /// Most instances that can found a cluster together.
 const MAX_EXPECTED: u16 = 1000;
 /// Name for the default backend with `allkeys-lfu`.
@@ -570,11 +575,12 @@ impl Default for Config {
             count_allocations: || 0,
             build_commit: "",
             origins: Vec::new(),
-            sentinel_name: "mymaster".to_owned(),
+            sentinel_name: String::new(),
             sentinel_listen: None,
             advertise_sentinel: None,
             sentinel_password: None,
-            server_mode: ServerMode::Auto,
+            server_mode: ServerMode::Inherited,
+            inherited_mode: ServerMode::Standalone,
             requirepass: None,
             masteruser: String::new(),
             masterauth: None,
@@ -666,8 +672,7 @@ impl Config {
         if let Some(cluster) = &self.cluster {
             cluster.validate()?;
             for (whose, addr) in [("RESP clients", self.listen), ("the pages over HTTP", self.http)] {
-                let peer = cluster.peer_listen;
-                if addr == Some(peer) && peer.port() != 0 {
+                if let Some(peer) = self.peer_port().filter(|peer| addr == Some(*peer) && peer.port() != 0) {
                     return Err(ConfigError::new("peer_listen", format!("{peer} is already the address of {whose}"))
                         .with_hint("choose another port for one of them"));
                 }
@@ -741,51 +746,6 @@ impl Config {
         self.validate_client_certificates()
     }
 
-    /// Checks that something protects each port that other machines can reach, unless `insecure` allows the contrary.
-    pub(crate) fn validate_protection(&self) -> Result<(), ConfigError> {
-        // Whether a file of users lets anybody in is known when it has been read.
-        let needs_login = self.requirepass.is_some() || self.aclfile.is_some();
-        if self.insecure { Ok(()) } else { self.find_open_port(needs_login) }
-    }
-
-    /// Fails if other machines can reach a port that nothing protects. Clients may or may not have to log in.
-    pub(crate) fn find_open_port(&self, needs_login: bool) -> Result<(), ConfigError> {
-        let is_protected = needs_login || self.client_certificates() == TlsMode::Required;
-        if let Some(listen) = self.listen.filter(|addr| is_reachable(addr) && !is_protected) {
-            return Err(ConfigError::new(
-                "listen",
-                format!("other machines can reach {listen}, and everybody there could read and change all data"),
-            )
-            .with_hint(
-                "set a password with `requirepass_file`, or `tls_clients = required`, or listen on 127.0.0.1; if only \
-                 trusted machines can reach the network, as in a private container network, `insecure` opens the port \
-                 without a password",
-            ));
-        }
-        let peers = self.cluster.as_ref().map(|cluster| cluster.peer_listen);
-        if let Some(peers) = peers.filter(|addr| is_reachable(addr) && self.peers == LinkProtection::Either) {
-            return Err(ConfigError::new(
-                "peers",
-                format!("other machines can reach {peers}, and while this is `either`, everybody there can still join"),
-            )
-            .with_hint(
-                "keep `insecure` until all nodes have been started with the secret; then start them again without both",
-            ));
-        }
-        if let Some(peers) = peers.filter(|addr| is_reachable(addr) && self.secret_file.is_none()) {
-            return Err(ConfigError::new(
-                "peer_listen",
-                format!("other machines can reach {peers}, and everybody there could join and read all data"),
-            )
-            .with_hint(
-                "run `gridkv-node secret > cluster.secret` once, copy the file to every node, and set `secret_file` to \
-                 it; or listen on 127.0.0.1, or on `none` without a cluster; if only trusted machines can reach \
-                 the network, as in a private container network, `insecure` opens the port without a secret",
-            ));
-        }
-        Ok(())
-    }
-
     #[expect(deprecated, reason = "the former field still applies")]
     fn advertised_to_clients(&self) -> Option<SocketAddr> {
         self.advertise_client.or_else(|| self.cluster.as_ref()?.advertise_client)
@@ -809,7 +769,7 @@ impl Config {
             return Err(ConfigError::new("core_ports", "no clients are served")
                 .with_hint("set `listen` too: the cores listen on its address"));
         };
-        if self.cluster.is_none() && self.advertise_client.is_none() && listen.ip().is_unspecified() {
+        if self.peer_port().is_none() && self.advertise_client.is_none() && listen.ip().is_unspecified() {
             return Err(ConfigError::new(
                 "core_ports",
                 format!("Redis Cluster clients cannot connect to {}", listen.ip()),
@@ -895,6 +855,11 @@ impl Config {
     /// The longest value that the node can hold, regardless of its limits.
     pub(crate) fn longest_value(&self) -> usize {
         if self.cluster.is_some() { MAX_REPLICATED_VALUE } else { MAX_VALUE_LEN }
+    }
+
+    /// Where the node listens for other nodes, if it does.
+    pub(crate) fn peer_port(&self) -> Option<SocketAddr> {
+        self.cluster.as_ref().filter(|cluster| cluster.has_peer_port).map(|cluster| cluster.peer_listen)
     }
 
     /// Whether RESP clients can connect.
@@ -1428,6 +1393,8 @@ mod tests {
         config.cluster =
             Some(ClusterConfig { peer_listen: SocketAddr::from(([10, 0, 0, 1], 7380)), ..ClusterConfig::default() });
         assert!(config.validate().is_err(), "the password is for clients");
+        config.cluster = Some(ClusterConfig::default());
+        assert!(config.validate().is_err(), "any user of the machine can reach a port on loopback");
         config.secret_file = Some("cluster.secret".into());
         config.validate().unwrap();
     }

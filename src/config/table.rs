@@ -117,6 +117,10 @@ const LIMITS: &str = "Limits on clients";
 const TUNING: &str = "Tuning";
 const OBSERVE: &str = "Log and slow log";
 
+/// The origins of values that nobody has given: a default, and one that fits the control group.
+#[doc(hidden)]
+pub const UNSAID_ORIGINS: [&str; 2] = ["default", "control group"];
+
 /// Settings of earlier releases that have no effect any more. A program accepts them, with a warning.
 #[doc(hidden)]
 pub static RETIRED: &[&str] = &["change_log_entries"];
@@ -175,8 +179,9 @@ pub static SETTINGS: &[Setting] = &[
         name: "server_mode",
         group: ADDRESSES,
         at: Running("server-mode", |c| Serving(&mut c.server_mode)),
-        help: "`standalone` makes a node or a cluster look like one plain Redis; `auto` also serves cluster clients",
-        more: "See [CONNECT](CONNECT.md#one-plain-server).",
+        help: "`auto` serves clients of Redis Cluster, too; a new node is `standalone`, like one plain Redis",
+        more: "Unless given: `auto` with `core_ports`, else the mode of the node's directory, or of the cluster that it \
+               joins. See [CONNECT](CONNECT.md#one-plain-server).",
     },
     Setting {
         name: "redis_version",
@@ -258,9 +263,10 @@ pub static SETTINGS: &[Setting] = &[
         name: "backend",
         group: DATA,
         at: Node(|c| Text(&mut c.backend)),
-        help: "Storage: `memory-sharded`, `memory`, `cache`, `file` (on disk), `tiered` (more data than memory)",
-        more: "`cache` is `memory-sharded` with `allkeys-lfu`. `cache` and `tiered` need `maxmemory`. `file` and \
-               `tiered` need `dir`. [STORAGE](STORAGE.md) compares them, and has `lsm` and `lsm-memory`.",
+        help: "Storage: `file` (on disk), `memory` (keeps nothing), `cache`, `tiered` (more data than memory)",
+        more: "Unless given, the node [takes that of its directory or its cluster](STORAGE.md#the-default-backend). \
+               `cache` is `memory` with `allkeys-lfu`. `cache` and `tiered` need `maxmemory`. [STORAGE](STORAGE.md) \
+               compares them, and has their other names.",
     },
     Setting {
         name: "fsync",
@@ -383,8 +389,8 @@ pub static SETTINGS: &[Setting] = &[
         name: "sentinel_name",
         group: DATA,
         at: Running("sentinel-name", |c| Text(&mut c.sentinel_name)),
-        help: "The master name that clients of Redis Sentinel ask for",
-        more: "See [CONNECT](CONNECT.md#sentinel-clients).",
+        help: "The master name that clients of Redis Sentinel ask for; with one, the port for data answers them",
+        more: "`mymaster` if only another setting turns Sentinel on. See [CONNECT](CONNECT.md#sentinel-clients).",
     },
     Setting {
         name: "hash_seed",
@@ -398,8 +404,10 @@ pub static SETTINGS: &[Setting] = &[
         name: "peer_listen",
         group: CLUSTER,
         at: Process(|p| Address(&mut p.peer_listen)),
-        help: "Address for other nodes, TCP and UDP: address:port, or `none` for a node without a cluster",
-        more: "An address that other machines can reach needs `secret_file` or `insecure`.",
+        help: "Address for other nodes, TCP and UDP; without it, 127.0.0.1:7380 only if the node has a cluster",
+        more: "Unless given, the port opens only with `seed` or `advertise`, or if the directory remembers other \
+               members. It needs `secret_file` or `insecure` beside a password, and if other machines can reach it. \
+               `none` makes a node that can never have peers: it takes values of up to 512mb, and has no status.",
     },
     Setting {
         name: "seed",
@@ -449,9 +457,9 @@ pub static SETTINGS: &[Setting] = &[
         name: "dir",
         group: CLUSTER,
         at: Process(|p| Path(&mut p.cluster.dir)),
-        help: "Directory for the node's identity, vote and cluster map, and the data of `file` and `tiered`",
-        more: "Without it each start is a new node. Data lies in its folder `data`, which one node uses at a time, \
-               always with the same `shards` and `hash_seed`; `cores` may change.",
+        help: "Directory for the node's data, its users and its identity in a cluster; one node uses it at a time",
+        more: "A node in memory has none unless given; each of its starts is then a new node. Data lies in the folder \
+               `data`, always with the same `shards` and `hash_seed`; `cores` may change.",
     },
     Setting {
         name: "zone",
@@ -678,7 +686,7 @@ pub static SETTINGS: &[Setting] = &[
         name: "insecure",
         group: ACCESS,
         at: Node(|c| YesNo(&mut c.insecure)),
-        help: "Open ports that other machines can reach without a password or a secret",
+        help: "Open unprotected ports to other machines, and a peer port without a secret beside a password",
         more: "Only for a network that nobody else can reach, such as a container's private one.",
     },
     Setting {
@@ -750,7 +758,7 @@ pub static SETTINGS: &[Setting] = &[
         name: "max_value",
         group: LIMITS,
         at: Running("proto-max-bulk-len", |c| Size(&mut c.limits.max_value)),
-        help: "Maximum length of a value: up to 64mb in a cluster; up to 512mb, the default, without a peer port",
+        help: "Maximum length of a value: up to 64mb; with `--peer-listen none`, up to 512mb",
         more: "A longer value is a protocol error, as in Redis, and closes the connection. A command that another \
                node runs, and its answer, are limited to 64 MiB, too.",
     },
@@ -947,7 +955,9 @@ impl Setting {
 
     /// The value in a form that [`Setting::set`] can read; `None` if it is not set, or secret.
     pub fn show(&self, told: &ProcessConfig) -> Option<String> {
-        self.value(&mut told.clone()).write()
+        // `none` would forbid the cluster of one that such a node has.
+        let is_closed = self.name == "peer_listen" && !told.cluster.has_peer_port;
+        self.value(&mut told.clone()).write().filter(|_| !is_closed)
     }
 
     /// The placeholder for the value in `--help`.

@@ -16,7 +16,9 @@ const MIN_RTO: RangeInclusive<Duration> = Duration::from_millis(2)..=Duration::f
 impl Config {
     /// The transport to which links move; `None` if they stay on TCP, or there are none.
     pub(crate) fn chosen_transport(&self) -> Option<&dyn TransportFactory> {
-        self.transports.get(&self.peer_transport).filter(|chosen| chosen.name() != Tcp::NAME && self.cluster.is_some())
+        self.transports
+            .get(&self.peer_transport)
+            .filter(|chosen| chosen.name() != Tcp::NAME && self.peer_port().is_some())
     }
 
     /// Whether the cores run a backend or a transport of the application.

@@ -306,7 +306,7 @@ impl SettingValue<'_> {
             Replicating(place) => Some(place.map_or("auto".to_owned(), |mode| mode.to_string())),
             Scope(place) => Some(format!("{place:?}").to_ascii_lowercase()),
             Seed(place) => Some(place.map_or("random".to_owned(), |seed| seed.to_string())),
-            Serving(place) => Some(format!("{place:?}").to_ascii_lowercase()),
+            Serving(place) => Some(place.word().to_owned()).filter(|word| !word.is_empty()),
             Shards(place) => Some(place.get().to_string()),
             Size(place) => Some(format_size(place.get())),
             Text(place) => (!place.is_empty()).then(|| place.clone()),
@@ -346,6 +346,7 @@ impl SettingValue<'_> {
             Threshold(place) if has_unit => *place = Some(parse_time(text)?),
             Threshold(place) if bare(text).eq_ignore_ascii_case("off") => *place = None,
             Text(place) => *place = text.to_owned(),
+            Serving(place) if text.is_empty() => *place = ServerMode::Inherited,
             Millis(place) => *place = Duration::from_millis(number(0)?.unsigned_abs()),
             // Some tools read all settings and write them back.
             Password(_) if text == HIDDEN => return Err(format!("{HIDDEN} stands for the password; give a new one")),

@@ -1,6 +1,6 @@
 //! Prepares a cluster node before its cores start: its identity, what it remembers, and whom it asks.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,10 +21,14 @@ use crate::commands::catalog;
 use crate::config::Config;
 use crate::node::address;
 use crate::node::platform::Patience;
+use crate::node::remembered::has_several_nodes;
 use crate::{Error, StartError};
 
 /// How long a node waits for admission before it gives up.
 const ADMISSION: Duration = Duration::from_secs(60);
+
+/// What the map says of a node without a peer port.
+const NO_PEER_PORT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
 /// What the cores need to start, and what the node then waits for.
 pub(crate) struct Prepared {
@@ -55,7 +59,7 @@ pub(crate) fn prepare(
     let catalog = if may_found { catalog::files::first_log(config)? } else { None };
     let (Some(cluster), Some((opened, storage))) = (&mut config.cluster, member) else { return Ok(None) };
     stage.enter("this node is looking up its own address and its seeds");
-    let peer = patience.peer_port(cluster.peer_listen)?;
+    let peer = if cluster.has_peer_port { patience.peer_port(cluster.peer_listen)? } else { NO_PEER_PORT };
     if cluster.advertise.is_none() && peer.ip().is_unspecified() {
         cluster.advertise = Some(address::find(peer, &cluster.seeds)?);
     }
@@ -68,6 +72,10 @@ pub(crate) fn prepare(
     if has_lost_map && cluster.seeds.is_empty() {
         let why = "its data belongs to a cluster, but its file `map` is missing or damaged, and it has no seeds to ask";
         return refused(why, "set --seed to nodes of that cluster");
+    }
+    if !cluster.has_peer_port && known.as_ref().is_some_and(has_several_nodes) {
+        let why = "its directory belongs to a cluster with other nodes, and it has no peer port";
+        return refused(why, "start it with --peer-listen as before, or choose another --dir");
     }
     if has_data && known.is_none() && cluster.expect_nodes > 0 && !has_lost_map {
         let why = "it has data on disk, and only the first node of a new cluster may start with data";

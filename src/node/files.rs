@@ -13,8 +13,9 @@ use crate::cluster::directory::{Directory, Opened};
 use crate::cluster::holdings::Holdings;
 use crate::config::together::require_rules;
 use crate::config::{ClusterConfig, SCRATCH_BACKEND};
-use crate::node::old_keys;
 use crate::node::platform::Patience;
+use crate::node::remembered::RememberedMode;
+use crate::node::{change_of_backend, old_keys};
 use crate::{Config, Error};
 
 /// What a node finds at its start.
@@ -29,6 +30,7 @@ pub(super) struct NodeFiles {
     pub(super) was_alone: bool,
     /// The databases in which it may have keys. The map of its peers may have more than the one that it remembers.
     pub(super) databases: usize,
+    pub(super) mode: RememberedMode,
 }
 
 impl NodeFiles {
@@ -41,8 +43,10 @@ impl NodeFiles {
         let rules = config.together_rules();
         let open = |of: &ClusterConfig| patience.wait_for(|| open_own(config, of));
         let mut own = config.cluster.as_ref().map(open).transpose()?;
+        let mode = RememberedMode::open(config, own.as_ref().and_then(|own| own.remembered.known()).as_ref())?;
         let Some(data) = &config.data else {
             return Ok(NodeFiles {
+                mode,
                 member: own.map(|own| (own, NodeStorage::Memory)),
                 place: None,
                 logged_cluster: 0,
@@ -54,6 +58,12 @@ impl NodeFiles {
         let mut forgotten_cluster = None;
         if !is_scratch {
             check_level(&data.dir)?;
+            if let (Some(dir), Some(opened)) = (config.cluster.as_ref().and_then(|it| it.dir.as_ref()), &own)
+                && change_of_backend::leave_memory(dir, data, opened)?
+            {
+                drop(own);
+                own = config.cluster.as_ref().map(|of| open_own(config, of)).transpose()?;
+            }
             if DataDirectory::is_half_set_aside(&data.dir) {
                 DataDirectory::set_aside(&data.dir)?;
             }
@@ -70,7 +80,8 @@ impl NodeFiles {
             return Err(Error::directory(
                 &data.dir,
                 "was made by an earlier version, with other shards than a cluster has",
-                "start with an empty --dir; `gridkv-node import OLD_DIR` sends the data there",
+                "start with `--peer-listen none`; or with an empty --dir, and `gridkv-node import OLD_DIR` sends the data \
+                 there",
             ));
         }
         if own.as_ref().is_some_and(can_be_refilled) && !place.has_notes() && place.has_changes()? {
@@ -88,8 +99,8 @@ impl NodeFiles {
             () => NodeStorage::EmptyDisk,
         };
         let known = own.as_ref().and_then(|own| own.remembered.known());
-        let mode = config.cluster.as_ref().and_then(|cluster| cluster.replication);
-        if known.is_none() && mode == Some(ReplicationMode::Leaderless) {
+        let replication = config.cluster.as_ref().and_then(|cluster| cluster.replication);
+        if known.is_none() && replication == Some(ReplicationMode::Leaderless) {
             let refusal =
                 |why| Err(Error::directory(&data.dir, why, "start with --replication log, or with an empty --dir"));
             if place.has_had_collections() {
@@ -116,6 +127,7 @@ impl NodeFiles {
             logged_cluster,
             was_alone,
             databases,
+            mode,
         })
     }
 }
@@ -177,6 +189,18 @@ pub(super) fn set_damage_aside(config: &Config, error: &Error) -> bool {
         Err(why) => tracing::error!(%why, "the damaged files cannot be set aside"),
     }
     !DataDirectory::exists(&data.dir)
+}
+
+/// Empties the directory of a node that a cluster in memory has refused, if nothing depends on its files.
+pub(super) fn remove_unused(config: &Config) {
+    let (Some(data), Some(cluster @ ClusterConfig { dir: Some(dir), .. })) = (&config.data, &config.cluster) else {
+        return;
+    };
+    if let Err(error) =
+        open_own(config, cluster).and_then(|own| change_of_backend::remove_unused(config, dir, data, &own))
+    {
+        tracing::warn!(%error, "the files of this start stay in the directory");
+    }
 }
 
 fn is_log(file: fs::DirEntry) -> bool {

@@ -228,13 +228,14 @@ fn build(mut start: CoreStart, ring: Option<Ring>) -> Result<Rc<Core>, Error> {
     {
         let core = start.id.index();
         let links = Links::new(part::link_config(core, &start.config), place.identity, start.id.0);
-        let opened = connections.open_links(links, (core == 0).then_some(place.peer), place.seal)?;
+        let gossip =
+            connections.open_links(links, (core == 0 && config.has_peer_port).then_some(place.peer), place.seal)?;
         open_transport(connections, &start.config, place.peer, start.id)?;
         let (identity, started) = (place.identity, start.facts.started);
         let part = ClusterPart::new(&start.store, config.timeout, start.config.clone(), identity, started)?;
         let part = cluster_part.insert(part);
         recovery.into_iter().for_each(|recovery| part.set_disk(recovery));
-        if let (Some(opening), Some((_, gossip))) = (place.opening, opened) {
+        if let Some(opening) = place.opening {
             control = Some(ControlDriver::new(opening, gossip, start.topology.cores(), start.topology.busy.clone()));
         }
     }

@@ -2,6 +2,7 @@
 
 mod address;
 pub(crate) mod admission;
+mod change_of_backend;
 mod driver;
 mod files;
 pub(crate) mod keys;
@@ -9,6 +10,7 @@ pub(crate) mod launch;
 mod old_keys;
 pub(crate) mod platform;
 mod probes;
+pub(crate) mod remembered;
 pub(crate) mod stand_in;
 pub(crate) mod stored;
 mod system;
@@ -48,7 +50,7 @@ use crate::node::platform::Patience;
 use crate::node::probes::StartProbes;
 use crate::turn::watch;
 use crate::users::NodeUsers;
-use crate::{Config, Error, StartError, cores};
+use crate::{Config, Error, ServerMode, StartError, StorageKind, cores};
 use gridkv_net::request::shards_of;
 
 /// Held by the thread of a core while it runs. If that thread ends for any reason, including a panic of the loop,
@@ -133,6 +135,10 @@ impl Drop for RunningNode {
 pub(crate) fn start(config: Config, read_cache: Option<u64>) -> Result<RunningNode, Error> {
     match start_once(config.clone(), read_cache, None) {
         Err(error) if files::set_damage_aside(&config, &error) => start_once(config, read_cache, None),
+        Err(Error::Start(why)) if why.storage_of_cluster() == Some(StorageKind::Memory) => {
+            files::remove_unused(&config);
+            Err(why.into())
+        }
         started => started,
     }
 }
@@ -147,11 +153,9 @@ pub(crate) fn start_once(
     // Apply the limits of a cluster even before other nodes join: longer values would be a problem then.
     config.complete();
     let users = Arc::new(NodeUsers::at_start(&config)?);
-    match config.find_open_port(users.need_login()) {
-        Err(open) if config.insecure => tracing::warn!("insecure: {}", open.problem),
-        found => found?,
-    }
-    if config.peers == LinkProtection::Either && config.cluster.is_some() {
+    config.tolerate(config.find_open_port(users.need_login()))?;
+    config.tolerate(config.find_way_around(users.keep_strangers_out()))?;
+    if config.peers == LinkProtection::Either && config.peer_port().is_some() {
         tracing::warn!(
             "nodes without the secret are accepted, too: when all nodes have it, start them again without `peers`"
         );
@@ -176,7 +180,7 @@ pub(crate) fn start_once(
     let probes = probes.transpose().map_err(|e| Error::os("opening the HTTP port", e))?;
     let local = config.unixsocket.as_ref().map(|path| patience.local_socket(path, config.unixsocketperm));
     let local = local.transpose()?.map(Arc::new);
-    let peer = config.cluster.as_ref().map(|cluster| cluster.peer_listen);
+    let peer = config.peer_port();
     let taken: Vec<SocketAddr> = [resp, http, peer, sentinel].into_iter().flatten().collect();
     let core_addresses = config.core_addresses(cpus.len(), &taken)?;
     core_addresses.iter().try_for_each(|addr| patience.port(*addr).map(drop))?;
@@ -185,7 +189,9 @@ pub(crate) fn start_once(
     }
     let seed = config.seed.unwrap_or_else(clock::random_seed);
     stage.enter("this node is opening its directory");
-    let NodeFiles { member, place, logged_cluster, was_alone, databases } = NodeFiles::open(&config, &patience, seed)?;
+    let NodeFiles { member, place, logged_cluster, was_alone, databases, mut mode } =
+        NodeFiles::open(&config, &patience, seed)?;
+    config.inherited_mode = mode.mode;
     let seed = place.as_ref().map_or(seed, |place| place.keyspace().seed);
     let mut cluster = admission::prepare(&mut config, &patience, member, resp, cpus.len(), seed, &stage)?;
     // Files need not have the cluster's seed: a key's shard is the same with any.
@@ -248,7 +254,7 @@ pub(crate) fn start_once(
         started: Instant::now(),
         spin: config.spin,
         io: facts.io.io,
-        peer_addr: member.map(|(_, peer)| peer),
+        peer_addr: peer.and(member).map(|(_, peer)| peer),
         events,
         views: ViewPublisher::default(),
         ended,
@@ -337,7 +343,8 @@ pub(crate) fn start_once(
     }
     if listens_late {
         stage.enter("this node is getting the users and settings of its cluster");
-        let opened = get_catalog(&topology).and_then(|()| {
+        let opened = get_catalog(&topology, mode.is_guess).and_then(|inherited| {
+            inherited.map(|inherited| mode.settle(inherited)).transpose()?;
             stage.enter("this node is opening its ports");
             listen(&topology, addresses)
         });
@@ -350,11 +357,15 @@ pub(crate) fn start_once(
 }
 
 /// Waits until the cores have the users, settings and subscriptions of the cluster, so that no client meets older ones.
-fn get_catalog(topology: &Topology) -> Result<(), Error> {
+/// With `inherits_mode` they also get its server mode, which it returns.
+fn get_catalog(topology: &Topology, inherits_mode: bool) -> Result<Option<ServerMode>, Error> {
     let (done, result) = flume::bounded(1);
     let get = move |core: &CoreRc| {
         drop(cores::spawn_counted(core, async move |core| {
-            let got = catalog::follow::start(core).await;
+            let got = match catalog::follow::start(core).await {
+                Ok(()) if inherits_mode => Ok(catalog::flags::inherit_mode(core).await),
+                got => got.map(|()| None),
+            };
             if got.is_ok() && core.clustered {
                 cores::gather::each_core(core, |core| {
                     let state = &mut *core.state.borrow_mut();

@@ -169,6 +169,10 @@ impl User {
         user
     }
 
+    fn lets_anybody_do_all(&self) -> bool {
+        self.login.enabled && self.login.nopass && self.seen.rights.parts().any(|it| Rights::all().parts().eq([it]))
+    }
+
     /// About the length of the user's line in `ACL LIST`.
     pub(crate) fn shown_bytes(&self) -> usize {
         self.shown_bytes
@@ -411,6 +415,16 @@ impl NodeUsers {
     /// What `CONFIG GET` shows as `requirepass`, if the cluster has the user `default`.
     pub(crate) fn shown_password(&self) -> &'static str {
         if self.by_name.get(DEFAULT_USER).is_some_and(|user| user.login.nopass) { "" } else { "(redacted)" }
+    }
+
+    /// Whether this is one of the passwords of `default`, whether or not that user is on.
+    pub(crate) fn is_password_of_default(&self, password: &[u8]) -> bool {
+        self.by_name.get(DEFAULT_USER).is_some_and(|user| user.login.passwords.contains(&PasswordHash::of(password)))
+    }
+
+    /// Whether there is anything that a client may not do without a login.
+    pub(crate) fn keep_strangers_out(&self) -> bool {
+        self.by_name.get(DEFAULT_USER).is_none_or(|user| !user.lets_anybody_do_all())
     }
 
     /// Whether a new connection must log in.

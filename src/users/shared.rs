@@ -50,6 +50,11 @@ impl SharedUser {
     pub(crate) fn is_open(&self) -> bool {
         self.as_user("", 0).is_some_and(|user| user.login.enabled && user.login.nopass)
     }
+
+    /// Whether there is anything that a client may not do as this user, or not without a password.
+    pub(crate) fn is_restricted(&self) -> bool {
+        self.as_user("", 0).is_none_or(|user| !user.lets_anybody_do_all())
+    }
 }
 
 impl User {

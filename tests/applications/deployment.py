@@ -169,6 +169,8 @@ class Deployment:
     def start_node(self, port: int, peer: int, *flags: str) -> None:
         addresses = ["--listen", f"127.0.0.1:{port}", "--peer-listen", f"127.0.0.1:{peer}", "--http", "none"]
         cores = ["--cores", next(CORES), "--oversubscribe"]
+        if not any(flag.startswith("--backend") for flag in [*self.command, *flags]):
+            cores += ["--backend", "memory"]
         sentinel = next(FREE_PORTS)
         if self.has_sentinels:
             addresses += ["--sentinel-listen", f"127.0.0.1:{sentinel}"]

@@ -67,6 +67,8 @@ export async function startNode({ flags = [], alone = false, password, httpHost 
   const [address, peer, url] = [`127.0.0.1:${port}`, `127.0.0.1:${peerPort}`, `http://127.0.0.1:${httpPort}`];
   const line = [NODE, "--listen", address, "--http", `${httpHost}:${httpPort}`, "--peer-listen", alone ? "none" : peer];
   line.push("--cores", cores, ...flags, ...(password ? ["--requirepass", password] : []));
+  if (!flags.includes("--backend")) line.push("--backend", "memory");
+  if (!flags.includes("--insecure")) line.push("--insecure");
   const client = ["-p", String(port), ...(password ? ["--no-auth-warning", "-a", password] : [])];
   const started = background(line);
   await eventually(async () => {

@@ -6,6 +6,7 @@ mod cluster_backup;
 mod cluster_versions;
 mod counts;
 mod databases;
+mod defaults;
 mod flushes;
 mod founding;
 mod half_alive;

@@ -84,6 +84,7 @@ def server(program: str, is_redis: bool = False) -> Iterator[Server]:
     with socket.create_server(("127.0.0.1", 0)) as free:
         port = free.getsockname()[1]
     own = ["--listen", f"127.0.0.1:{port}", "--http", "none", "--peer-listen", "none", "--cores", "1"]
+    own += ["--backend", "memory"]
     flags = ["--bind", "127.0.0.1", "--port", str(port), "--save", ""] if is_redis else own
     with tempfile.TemporaryFile("w+") as log:
         process = subprocess.Popen([program, *flags], stdout=log, stderr=log)

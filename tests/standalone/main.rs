@@ -6,6 +6,7 @@ mod backups;
 mod blocking;
 mod connections;
 mod damaged_disk;
+mod defaults;
 mod disk_remedies;
 mod documents;
 mod drivers;

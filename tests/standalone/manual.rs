@@ -166,9 +166,11 @@ impl Reader {
     /// Begins a script on a machine, with the variables that earlier commands have set.
     fn begin(&mut self, machine: &str, script: &str) -> Node {
         let home = self.folder.join(machine);
-        let defaults = OWN_ADDRESSES.map(|(name, port)| {
+        // A node that is given a peer port opens it.
+        let opened = OWN_ADDRESSES.into_iter().filter(|(name, _)| *name != "peer-listen" || script.contains("--seed"));
+        let defaults = Vec::from_iter(opened.map(|(name, port)| {
             format!("GRIDKV_{}={}", name.to_ascii_uppercase().replace('-', "_"), self.addresses.of(machine, port))
-        });
+        }));
         // Without `-e`, redis-cli ends with 0 after an error reply. A later `-p` replaces this one.
         let cli = format!("redis-cli() {{ command redis-cli -e -p {} \"$@\"; }}", self.addresses.of(HERE, 6379).port());
         let script = ["set -a", "source ../variables", &defaults.join(" "), &cli, script].join("\n");

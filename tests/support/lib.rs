@@ -31,7 +31,7 @@ pub use member::Member;
 pub use node::Node;
 pub use operator::AdminOutput;
 pub use ports::{free_address, free_address_on_own_host, free_peer_address, free_port_pair, free_ports};
-pub use program::{Refusal, cpus, new_secret, node_binary, node_command, refused, root};
+pub use program::{Refusal, cpus, default_command, new_secret, node_binary, node_command, refused, root};
 pub use relay::Relay;
 pub use scratch::Scratch;
 pub use waiting::{PATIENCE, RaiseOnDrop, until};

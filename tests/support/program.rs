@@ -45,15 +45,26 @@ pub fn cpus() -> usize {
     std::thread::available_parallelism().map_or(1, |n| n.get())
 }
 
-/// A command line for `gridkv-node` without any GridKV variables in its environment.
+/// A command line for `gridkv-node` without the GridKV variables of this environment. The node is in memory, unless the
+/// arguments name a backend or a file of settings; [`default_command`] leaves that to the node.
 pub fn node_command(arguments: &[&str]) -> Command {
     command_of(node_binary(), arguments)
+}
+
+/// A command line for a node that gets only these arguments, and runs in this folder.
+pub fn default_command(folder: &Path, arguments: &[&str]) -> Command {
+    let mut command = node_command(arguments);
+    command.env_remove("GRIDKV_BACKEND").current_dir(folder);
+    command
 }
 
 pub(crate) fn command_of(program: &Path, arguments: &[&str]) -> Command {
     let mut command = Command::new(program);
     command.args(arguments).stdin(Stdio::null());
     remove_variables(&mut command, &["GRIDKV_"]);
+    if !arguments.contains(&"--config") {
+        command.env("GRIDKV_BACKEND", "memory-sharded");
+    }
     command
 }
 

@@ -104,6 +104,7 @@ def main() -> None:
     parser.add_argument("--cores", default="2", help="cores of the node")
     given = parser.parse_args()
     alone = ["--listen", "127.0.0.1:0", "--http", "none", "--peer-listen", "none", "--cores", given.cores]
+    alone += ["--backend", "memory"]
     with server(given.node, *alone) as node, server(given.redis, "--port", "0", "--save", "") as redis:
         tried = {"|".join(case.lower().split()[:words]) for case in lines(CASES) for words in (1, 2)}
         writing = {name for name in node.call("ACL", "CAT", "write").leaves() if not name.startswith(UNCOMPARED)}

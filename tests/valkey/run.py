@@ -232,6 +232,7 @@ def main() -> None:
     parser.add_argument("--show", action="store_true", help="print each command")
     given = parser.parse_args()
     alone = ["--listen", "127.0.0.1:0", "--http", "none", "--peer-listen", "none", "--cores", given.cores]
+    alone += ["--backend", "memory"]
     with server(given.node, *alone) as node, server(given.valkey, "--port", "0", "--save", "") as valkey:
         are_described_alike = descriptions.agree(node, valkey)
         failed = sum(not play(node, valkey, given.first + number, given.show) for number in range(given.seeds))

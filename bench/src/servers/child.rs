@@ -294,6 +294,8 @@ impl ChildServer {
         command.args(recipe.filled(port, port2, cores)).current_dir(env::temp_dir());
         // Figures of disk space count no replaced files. As a flag, it would keep older nodes from starting.
         command.env("GRIDKV_KEEP_HISTORY", "0");
+        // The other servers keep nothing either. A flag of the recipe beats this.
+        command.env("GRIDKV_BACKEND", "memory-sharded");
         // It gets its own process group. So Ctrl-C in the terminal ends only this program, which prints its
         // results and then ends the server.
         command.stdin(Stdio::null()).stdout(copy()?).stderr(copy()?).process_group(0);

@@ -347,6 +347,8 @@ impl NodeProcesses {
         for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("GRIDKV_")) {
             command.env_remove(name);
         }
+        // Flags beat these. Some loads are those of cluster clients.
+        command.envs([("GRIDKV_BACKEND", "memory-sharded"), ("GRIDKV_SERVER_MODE", "auto")]);
         // The networks of `chaos` are closed. A variable and not a flag, because older programs ignore it.
         if !place.client.ip().is_loopback() {
             command.env("GRIDKV_INSECURE", "yes");

@@ -327,15 +327,15 @@ impl Connections {
         mut links: Links,
         addr: Option<SocketAddr>,
         seal: Option<Seal>,
-    ) -> Result<Option<(SocketAddr, Gossip)>, Error> {
+    ) -> Result<Gossip, Error> {
         if let Some(keys) = &self.keys.links {
             links.secure(keys.clone(), self.keys.peers);
         }
         let opened = match addr {
-            None => None,
+            None => Gossip::closed(seal),
             Some(addr) => {
                 let addr = links.listen(&mut self.ring, addr)?;
-                Some((addr, Gossip::open(&mut self.ring, addr, seal, self.keys.peers)?))
+                Gossip::open(&mut self.ring, addr, seal, self.keys.peers)?
             }
         };
         self.links = Some(links);

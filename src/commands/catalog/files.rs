@@ -3,7 +3,7 @@
 //! | where | has | for |
 //! |---|---|---|
 //! | beside the map | all, as of some change | the records that were trimmed from the log |
-//! | beside the data | the present users and settings | backups, and a standalone node that is restored from one |
+//! | beside the data | the present users and settings | backups, and a node without a cluster |
 //!
 //! They are apart because a restore replaces the data, and must not take the cluster's users back. Threads read and
 //! write them, except at the start. Following the catalog never waits for a write, because a disk may hang.
@@ -12,9 +12,10 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use gridkv_cluster::map::CatalogLog;
-use gridkv_engine::disk::{DiskError, FileRole, USERS_FILE, read_functions, read_users, replace_file};
+use gridkv_engine::disk::{
+    DiskError, FUNCTIONS_FILE, FileRole, USERS_FILE, make_directory, read_functions, read_users, replace_file,
+};
 
-use crate::StartError;
 use crate::clock::random_seed;
 use crate::cluster::catalog::{CatalogChange, CatalogCopy};
 use crate::commands::inquiries::{on_first_core, with_control};
@@ -23,7 +24,9 @@ use crate::config::Config;
 use crate::config::settings::{MEMORY_OF_ALL, Parameter};
 use crate::cores::gather::{STOPPING, in_thread};
 use crate::cores::{CoreRc, spawn_counted};
+use crate::data::atomic::libraries::{FunctionCatalog, LibraryRecords};
 use crate::users::{DEFAULT_USER, NodeUsers};
+use crate::{Error, StartError};
 
 const FILE: &str = "catalog";
 /// What an operator writes into that file to give up a catalog that no node has any more.
@@ -143,37 +146,68 @@ fn users_and_settings_in(dir: &Path) -> Result<Option<CatalogChange>, DiskError>
     Ok(Some(copy?.all))
 }
 
-/// The users and settings that a standalone node finds beside its data, as after the restore of a backup.
+/// The users and settings that a node without a cluster finds beside its data.
 pub(super) fn restored(core: &CoreRc) -> Result<Option<CatalogChange>, StartError> {
     let Some(dir) = function_file::dir_of(core) else { return Ok(None) };
     let all = users_and_settings_in(&dir)
         .map_err(|error| StartError::Os { doing: "reading users", cause: error.to_string() })?;
     if all.as_ref().is_some_and(|all| *all != CatalogChange::default()) {
-        tracing::warn!(file = ?dir.join(USERS_FILE), "this data has the users and settings of a cluster; they hold until this file is removed");
+        tracing::info!(file = ?dir.join(USERS_FILE), "this data has users or settings; they hold until this file is removed");
     }
     Ok(all)
 }
 
-/// Writes the present users of a standalone node into that file, if its next start would take them from there. Until
-/// a change is about `default`, the file leaves that user to `requirepass`.
+fn write_users_and_settings(dir: &Path, all: CatalogChange) -> io::Result<()> {
+    replace_file(&dir.join(USERS_FILE), &CatalogCopy { head: 0, all }.to_file(), FileRole::Private)
+}
+
+/// Replaces that file at the start.
+pub(super) async fn replace_restored(core: &CoreRc, all: CatalogChange) -> Result<(), StartError> {
+    let Some(dir) = function_file::dir_of(core) else { return Ok(()) };
+    let written = in_thread(move || write_users_and_settings(&dir, all)).await;
+    written.map_err(|error| StartError::Os { doing: "writing users and settings", cause: error.to_string() })
+}
+
+/// Writes the present users and settings of a node without a cluster into that file, if its next start would take them
+/// from there. Until a change is about `default`, the file leaves that user to `requirepass`.
 pub(in crate::commands) async fn keep_restored(core: &CoreRc, changes_default: bool) -> Answered {
     let takes_them = !core.clustered && core.state.borrow().settings.config.aclfile.is_none();
     let Some(dir) = function_file::dir_of(core).filter(|_| takes_them) else { return Ok(()) };
     let keep = async move |core: &CoreRc| {
         let _turn = core.topology.catalog_files.take().await;
-        let users = core.state.borrow().users.clone();
+        let mut all =
+            CatalogChange { functions: Vec::new(), ..of_this_node(core, random_seed()).map_err(io::Error::other)? };
         let write = move || {
-            let Some(mut all) = users_and_settings_in(&dir).map_err(io::Error::other)? else { return Ok(()) };
-            let has_default = changes_default || all.users.contains_key(DEFAULT_USER);
-            all.users = users.shared_since(None, &Default::default(), random_seed()).map_err(io::Error::other)?;
+            let old = users_and_settings_in(&dir).map_err(io::Error::other)?.unwrap_or_default();
+            let has_default = changes_default || old.users.contains_key(DEFAULT_USER);
             all.users.retain(|name, _| has_default || name != DEFAULT_USER);
-            replace_file(&dir.join(USERS_FILE), &CatalogCopy { head: 0, all }.to_file(), FileRole::Private)
+            write_users_and_settings(&dir, all)
         };
         in_thread(write).await
     };
     on_first_core(core, keep).await.ok_or(STOPPING)?.map_err(|why| {
         format!("UNKNOWN the change holds only until a restart, because {USERS_FILE} cannot be written: {why}").into()
     })
+}
+
+/// Puts the catalog of a node in memory, whose directory is `dir`, where a cluster that it founds on disk finds it.
+pub(crate) fn move_beside_data(dir: &Path, log: &CatalogLog, data: &Path) -> Result<(), Error> {
+    let file = dir.join(FILE);
+    let saved = || CatalogCopy::from_file(&fs::read(&file).ok()?)?.at_head_of(log);
+    let Some(mut all) = CatalogCopy::default().at_head_of(log).or_else(saved) else {
+        let hint = "restore the file; or start once with --backend memory, which says how to go on without them";
+        return Err(Error::directory(&file, "is missing or damaged, and had this node's users and settings", hint));
+    };
+    let libraries = all.functions.drain(..).filter_map(|text| LibraryRecords::read(text.as_bytes()));
+    let functions = FunctionCatalog::of_all(libraries).to_bytes();
+    let write = || {
+        make_directory(data, FileRole::Private)?;
+        if functions != FunctionCatalog::default().to_bytes() {
+            replace_file(&data.join(FUNCTIONS_FILE), &functions, FileRole::Private)?;
+        }
+        write_users_and_settings(data, all)
+    };
+    write().map_err(|error| Error::os("writing users and settings", error))
 }
 
 /// The log of a cluster that this node would found: it begins with what lies beside the node's data.

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use gridkv_cluster::map::{CatalogLog, CatalogRecord, CatalogStep, MapProposal};
 
-use super::{applying, epoch, files, log, objection};
+use super::{applying, epoch, files, flags, log, objection};
 use crate::StartError;
 use crate::clock::random_seed;
 use crate::cluster::catalog::{CatalogChange, CatalogCopy};
@@ -35,6 +35,11 @@ pub(crate) async fn start(core: &CoreRc) -> Result<(), StartError> {
     let (own, aclfile) = (core.state.borrow().users.clone(), core.state.borrow().settings.config.aclfile.clone());
     if !core.clustered {
         if let Some(all) = files::restored(core)?.filter(|_| aclfile.is_none()) {
+            let overruled = flags::overruled(core, &all, &own);
+            let all = all.then(overruled.clone().unwrap_or_default()).whole();
+            if overruled.is_some() {
+                files::replace_restored(core, all.clone()).await?;
+            }
             apply(core, &CatalogChange::default(), all, &own, None).await;
         }
         return Ok(());
@@ -43,7 +48,13 @@ pub(crate) async fn start(core: &CoreRc) -> Result<(), StartError> {
     while let Some(log) = log(core) {
         let step = match whole(core, &log).await {
             Some(all) if aclfile.is_some() && all.users.is_empty() => CatalogStep::End,
+            Some(all)
+                if let Some(change) = flags::is_single(core).then(|| flags::overruled(core, &all, &own)).flatten() =>
+            {
+                CatalogStep::Append(change.record(random_seed().max(1)))
+            }
             Some(all) => {
+                flags::tell_differences(core, &all);
                 if let Some(aclfile) = &aclfile {
                     tracing::warn!(
                         ?aclfile,
@@ -55,6 +66,10 @@ pub(crate) async fn start(core: &CoreRc) -> Result<(), StartError> {
                 let password = state.settings.config.requirepass.as_ref().filter(|_| aclfile.is_none());
                 if password.is_some_and(|it| state.users.login(DEFAULT_USER.as_bytes(), it.as_bytes()).is_none()) {
                     tracing::warn!("`requirepass` opens nothing, because the cluster has its own user `default`");
+                }
+                let (config, is_restricted) = (&state.settings.config, state.users.keep_strangers_out());
+                if let Err(open) = config.tolerate(config.find_way_around(is_restricted && !own.keep_strangers_out())) {
+                    return Err(StartError::Cluster { why: open.problem, hint: open.hint });
                 }
                 break;
             }

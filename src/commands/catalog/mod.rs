@@ -13,11 +13,13 @@
 //! | `follow` | how a node gets the catalog of its map, and what that does to its cores |
 //! | `spreading` | whether all nodes that run have it |
 //! | `applying` | how all cores get users and settings |
+//! | `flags` | whether a node's own settings or the stored ones hold |
 //! | `files` | where the catalog is saved, and what backups have of it |
 //! | `orders` | the operator's commands: `SHARE`, `SETTINGS`, `UNSET` |
 
 pub(super) mod applying;
 pub(crate) mod files;
+pub(crate) mod flags;
 pub(crate) mod follow;
 pub(super) mod orders;
 pub(super) mod spreading;
@@ -37,6 +39,7 @@ use crate::clients::Caller;
 use crate::clock::random_seed;
 use crate::cluster::catalog::CatalogChange;
 use crate::cluster::node_state::OwnChange;
+use crate::config::settings::GIVE_SECRET;
 use crate::cores::CoreRc;
 use crate::cores::gather::STOPPING;
 use crate::executor;
@@ -46,6 +49,9 @@ use crate::users::DEFAULT_USER;
 const TRIM_BYTES: usize = 16 << 10;
 /// Longest pause before a change is planned again.
 const PAUSE_MS: u64 = 20;
+
+/// Among the settings of an [`Inquiry::Objection`], it stands for a user `default` who may not do everything.
+const ANY_LOGIN: &str = "requirepass";
 
 const CUT_OFF: &str = "CLUSTERDOWN this node does not reach a majority of the voters; nothing was changed";
 const CONTENDED: &str = "TRYAGAIN other changes of users, settings or functions came first; nothing was changed";
@@ -165,11 +171,17 @@ fn epoch(core: &CoreRc) -> u64 {
 
 /// The error for a change that another member could not follow.
 async fn ask_for_objections(core: &CoreRc, change: &CatalogChange) -> Option<String> {
-    let opens = change.users.get(DEFAULT_USER).and_then(Option::as_ref).is_some_and(|user| user.is_open());
-    if change.settings.is_empty() && !opens {
+    let (default, mut settings) = (change.users.get(DEFAULT_USER).and_then(Option::as_ref), change.settings.clone());
+    let opens = default.is_some_and(|user| user.is_open());
+    if default.is_some_and(|user| user.is_restricted()) {
+        settings.insert(ANY_LOGIN.to_owned(), None);
+    }
+    if let Some(why) = objection(core, &Default::default(), opens) {
+        return Some(format!("ERR {why}"));
+    } else if settings.is_empty() && !opens {
         return None;
     }
-    let about = Inquiry::Objection { settings: change.settings.clone(), opens };
+    let about = Inquiry::Objection { settings, opens };
     let answers = inquiries::ask::<Option<String>>(core, inquiries::others(core), &about, PATIENCE).await;
     let (member, why) = answers.into_iter().find_map(|(member, why)| Some((member, why?)))?;
     Some(format!("ERR nothing was changed, because of the node at {}: {why}", member.about.client))
@@ -183,6 +195,18 @@ pub(super) fn objection(core: &CoreRc, values: &BTreeMap<String, Option<String>>
         && !settings.config.insecure
     {
         return Some(format!("{}: give the user 'default' a password, or turn it off", open.problem));
+    }
+    let own = with_control(core, |control| control.catalog.own_users.clone()).flatten();
+    let asks_for_login =
+        own.map_or(settings.config.requirepass.is_some() || settings.config.aclfile.is_some(), |own| own.need_login());
+    if opens && asks_for_login && !flags::is_single(core) {
+        return Some("it was started with a password: first restart the nodes without `requirepass`".to_owned());
+    }
+    if let Err(open) = settings.config.find_way_around(true)
+        && values.contains_key(ANY_LOGIN)
+        && !settings.config.insecure
+    {
+        return Some(format!("{}: {GIVE_SECRET}", open.problem));
     }
     let changes =
         Vec::from_iter(values.iter().filter_map(|(name, value)| settings.shared_change(name, value.as_deref())));

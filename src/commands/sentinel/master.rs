@@ -56,7 +56,7 @@ pub(super) async fn look(core: &CoreRc) -> Result<SentinelView, Refused> {
     if let Some(old) = old.as_ref().filter(|_| has_port(core)) {
         super::promoted::on_look(core, old, &new).await;
     }
-    let events = old.map(|old| new.events_since(&old, &core.state.borrow().settings.config.sentinel_name));
+    let events = old.map(|old| new.events_since(&old, core.state.borrow().settings.config.master_name()));
     if let Some(events) = events.filter(|events| !events.is_empty()) {
         let tells_all = has_listeners(core);
         each_core(core, move |core| publish(core, &events, tells_all)).await;

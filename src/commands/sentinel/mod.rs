@@ -18,6 +18,9 @@ use crate::cores::gather::STOPPING;
 
 pub(crate) use master::{attend, is_watching};
 
+/// It begins as that of a Redis, by which tools tell a server from a Sentinel.
+const NO_SENTINEL: &str =
+    "ERR unknown command 'SENTINEL'; to serve Sentinel clients, set sentinel_name or sentinel_listen";
 const NO_SUCH_MASTER: &str = "ERR No such master with that name";
 /// Clients then ask the next Sentinel. Some would take a null for a wrong name, and give up.
 const NONE_READY: &str = "IDONTKNOW this node reaches no node that is ready";
@@ -53,7 +56,10 @@ pub(super) async fn answer(
     args: &[&[u8]],
     out: &mut dyn Reply,
 ) -> Answered {
-    let name = core.state.borrow().settings.config.sentinel_name.clone();
+    if !core.state.borrow().settings.config.shows_sentinel() {
+        return Err(NO_SENTINEL.into());
+    }
+    let name = core.state.borrow().settings.config.master_name().to_owned();
     let view = seen(core, caller.is_at_sentinel).await?;
     let (master, sentinels) = (&view.master, view.sentinels(caller.is_at_sentinel));
     let is_meant = args.get(2).is_some_and(|asked| *asked == name.as_bytes());
@@ -188,7 +194,7 @@ fn write_roles(name: &str, view: &SentinelView, out: &mut dyn Reply) {
 /// `ROLE` and `INFO` at the Sentinel port.
 pub(super) async fn describe_port(core: &CoreRc, spec: &Spec, args: &[&[u8]], out: &mut dyn Reply) -> Answered {
     let (view, state) = (seen(core, true).await?, core.state.borrow());
-    let (name, port) = (&state.settings.config.sentinel_name, state.settings.config.sentinel_listen);
+    let (name, port) = (state.settings.config.master_name(), state.settings.config.sentinel_listen);
     if spec.name == "role" {
         out.array(2);
         out.bulk(b"sentinel");

@@ -1,7 +1,7 @@
 //! Answers the calls of the web page, and decides who gets users' data.
 //!
-//! Anybody gets the `overview` and the graphs. The `details` need a user: that of a login, or `default` if it has no
-//! password and both the port and the request's `Host` are on loopback.
+//! Anybody gets the `overview` and the graphs. The `details` need a user: that of a login, or `default` if the same
+//! request could be that user at the client port, and both this port and the request's `Host` are on loopback.
 //!
 //! Not here: routes and headers (`clients/http/web.rs`). `clients/http/assets/api.d.ts` has the shapes of the JSON.
 
@@ -76,8 +76,11 @@ pub(super) async fn answer(core: CoreRc, question: WebQuestion) -> Vec<u8> {
 /// The user of a request without a login, if it has one.
 fn guest(core: &CoreRc, is_local: bool) -> Option<Arc<SessionUser>> {
     let state = core.state.borrow();
-    let is_on_loopback = state.settings.config.http.is_some_and(|addr| addr.ip().to_canonical().is_loopback());
-    state.users.present(None).filter(|_| is_local && is_on_loopback && !state.users.need_login()).cloned()
+    let config = &state.settings.config;
+    let is_on_loopback = config.http.is_some_and(|addr| addr.ip().to_canonical().is_loopback());
+    // A Unix socket admits only some users of the machine, and this port cannot tell them apart.
+    let is_open = config.listen.is_some() && !state.users.need_login();
+    state.users.present(None).filter(|_| is_local && is_on_loopback && is_open).cloned()
 }
 
 /// Returns the token of a new login. A refusal is recorded like one of `AUTH`.

@@ -29,7 +29,7 @@ use serde::{Deserialize, Serialize};
 use self::redis_words::TUNING;
 pub(crate) use self::redis_words::{REDIS_WORDS, RedisWord, check_tuning};
 use crate::clock;
-use crate::config::table::{SETTINGS, SettingPlace, SettingValue, instead_of, meant};
+use crate::config::table::{SETTINGS, SettingPlace, SettingValue, UNSAID_ORIGINS, instead_of, meant};
 use crate::config::{Config, REQUEST_OVERHEAD};
 use crate::config::{PipelineOrder, ScanScope, ServerMode};
 
@@ -164,6 +164,8 @@ pub(crate) struct SettingShown {
 impl SettingShown {
     /// The origin of a value that `CONFIG SET` has given to one node.
     pub(crate) const SET: &'static str = "CONFIG SET on this node";
+    /// The origin of a value that the catalog has.
+    pub(crate) const OF_CLUSTER: &'static str = "cluster";
 }
 
 /// The changeable settings that describe one machine, or its link to a primary. A cluster shares all others, and
@@ -185,6 +187,9 @@ const OF_ONE_NODE: [&str; 12] = [
 
 /// The setting that gives all nodes of a cluster their `maxmemory`.
 pub(crate) const MEMORY_OF_ALL: &str = "cluster-maxmemory";
+
+/// What to do about a peer port that leads around a login, while the node runs.
+pub(crate) const GIVE_SECRET: &str = "first restart the nodes with --secret-file, or with --insecure";
 
 /// The lowest `proto-max-bulk-len`: a client must still be able to set it back.
 const MIN_VALUE_LIMIT: usize = 1 << 20;
@@ -228,6 +233,11 @@ impl Settings {
         &self.facts.first
     }
 
+    /// The configuration, with the server mode that the node has inherited.
+    fn in_force(&self) -> Config {
+        Config { server_mode: self.config.mode(), ..self.config.clone() }
+    }
+
     /// Whether a command that took this long must be recorded; see [`crate::metrics::notes`].
     #[inline]
     pub(crate) fn is_slow(&self, took: Duration) -> bool {
@@ -252,6 +262,11 @@ impl Settings {
             // Without a password everybody may log in.
             if name == "requirepass" && value.is_empty() && !tried.config.insecure {
                 tried.config.find_open_port(false).map_err(|error| (name, error.problem))?;
+            } else if name == "requirepass" && !tried.config.insecure {
+                tried
+                    .config
+                    .find_way_around(true)
+                    .map_err(|error| (name, format!("{}: {GIVE_SECRET}", error.problem)))?;
             }
         }
         Ok(())
@@ -292,6 +307,28 @@ impl Settings {
         Some((place, value.map_or_else(|| written(place, &self.facts.first), str::to_owned)))
     }
 
+    /// The stored settings for which this node was started with another value: name, given value, stored value.
+    pub(crate) fn differing_from<'a>(
+        &self,
+        stored: &'a BTreeMap<String, Option<String>>,
+    ) -> Vec<(&'a str, String, &'a str)> {
+        let differs = |(name, value): (&'a String, &'a Option<String>)| {
+            let (place, _) = self.shared_change(name, None).filter(|(place, _)| self.is_given(*place))?;
+            let (given, value) = (running(place).1(&mut self.first().clone()).write_for_redis(), value.as_deref()?);
+            (given != value).then_some((name.as_str(), given, value))
+        };
+        stored.iter().filter_map(differs).collect()
+    }
+
+    /// Whether somebody has chosen the value that a changeable setting had at the start. Of an application, only a
+    /// value that is not the default shows that.
+    fn is_given(&self, place: usize) -> bool {
+        match self.config.origins.iter().find(|(name, ..)| *name == SETTINGS[place].name) {
+            Some((.., origin)) => !UNSAID_ORIGINS.contains(&origin.as_str()),
+            None => written(place, self.first()) != written(place, &Config::default()),
+        }
+    }
+
     /// Whether a changeable setting was set since the start.
     fn is_changed(&self, place: usize) -> bool {
         self.serials[place] > 0 || written(place, &self.config) != written(place, &self.facts.first)
@@ -314,13 +351,16 @@ impl Settings {
                     let parameter = Parameter::Changeable(place);
                     let is_limit = name == "maxmemory" && self.config.cluster_max_memory == self.config.max_memory;
                     let origin = match shared.filter(|_| parameter.is_shared()).map(|shared| shared.get(name)) {
-                        Some(Some(Some(value))) if *value == parameter.get(self) => "cluster".to_owned(),
+                        Some(Some(Some(value))) if *value == parameter.get(self) => SettingShown::OF_CLUSTER.to_owned(),
                         Some(Some(Some(value))) => format!("{first}; it cannot take the cluster's {value}"),
                         None if is_limit && self.config.max_memory > 0 => "cluster_maxmemory".to_owned(),
                         None if self.is_changed(place) => SettingShown::SET.to_owned(),
                         _ => first,
                     };
-                    (if parameter.is_password() { parameter.get(self) } else { written(place, &self.config) }, origin)
+                    (
+                        if parameter.is_password() { parameter.get(self) } else { written(place, &self.in_force()) },
+                        origin,
+                    )
                 }
                 SettingPlace::Node(at) if told.is_none() => (at(&mut self.config.clone()).write()?, first),
                 _ => (told?.1.clone(), first),
@@ -358,7 +398,7 @@ impl Settings {
     /// Whether scans cover the whole cluster, if it has other nodes.
     pub(crate) fn scans_cluster(&self) -> bool {
         match self.config.scan_scope {
-            ScanScope::Auto => self.has_log && self.is_replicated || self.config.server_mode == ServerMode::Standalone,
+            ScanScope::Auto => self.has_log && self.is_replicated || self.config.mode() == ServerMode::Standalone,
             scope => scope == ScanScope::Cluster,
         }
     }
@@ -471,7 +511,7 @@ impl Parameter {
 
     pub(crate) fn get(self, settings: &Settings) -> String {
         match self {
-            Parameter::Changeable(place) => running(place).1(&mut settings.config.clone()).write_for_redis(),
+            Parameter::Changeable(place) => running(place).1(&mut settings.in_force()).write_for_redis(),
             Parameter::Word(word) => (word.get)(settings),
             Parameter::Tuning(_, value) => value.to_owned(),
         }

@@ -44,7 +44,7 @@ impl RedisWord {
 }
 
 const ON_DISK: &str = ": `file` keeps data on disk, in `dir`";
-const NO_DISK: &str = "this node keeps no data on disk; start it with `--backend file --dir DIR`";
+const NO_DISK: &str = "this node keeps no data on disk; start it with `--backend file`";
 
 pub(crate) static REDIS_WORDS: &[RedisWord] = &[
     word("aclfile", "aclfile", "", |s| {
@@ -59,7 +59,7 @@ pub(crate) static REDIS_WORDS: &[RedisWord] = &[
     word("busy-reply-threshold", "script_time_limit", "", script_time).or(set_script_time),
     word("client-output-buffer-limit", "client_output_buffer_limit", "", output_limits).or(set_output_limits),
     word("client-query-buffer-limit", "query_buffer", "", |s| s.config.limits.query_buffer.to_string()),
-    word("cluster-enabled", "peer_listen", ": an address, or `none`", |s| yes(s.config.shows_cluster())),
+    word("cluster-enabled", "server_mode", ": `auto` or `standalone`", |s| yes(s.config.shows_cluster())),
     word("commandlog-reply-larger-than", "", "", |_| "-1".to_owned()),
     word("commandlog-request-larger-than", "", "", |_| "-1".to_owned()),
     word("daemonize", "", "", |_| yes(false)),

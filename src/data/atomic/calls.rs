@@ -237,7 +237,7 @@ impl<'r, 'a, 'h> ScriptCalls<'r, 'a, 'h> {
             _ if spec.has(Property::PUBLISHES) => {
                 return self.publish(spec, args, out).map(|()| false).map_err(ScriptStop::AtLimit);
             }
-            _ if spec.group == "cluster" && self.reach.settings.config.server_mode == ServerMode::Standalone => {
+            _ if spec.group == "cluster" && self.reach.settings.config.mode() == ServerMode::Standalone => {
                 out.error(Requester::NO_CLUSTER)
             }
             _ if is_stateless(spec, args) => answer_stateless(spec, args, out),

@@ -1,0 +1,108 @@
+//! What a node without settings takes from the cluster that it joins, and what a member's own settings still decide.
+
+use std::fs;
+use std::net::SocketAddr;
+
+use crate::support::dialogue::check;
+use crate::support::resp::{ask, text};
+use crate::support::{Node, Scratch, default_command, free_address, free_peer_address, new_secret, until};
+
+/// A working directory and a peer address.
+struct Machine {
+    folder: Scratch,
+    peer: SocketAddr,
+}
+
+impl Machine {
+    fn new() -> Machine {
+        Machine { folder: Scratch::new("defaults"), peer: free_peer_address() }
+    }
+
+    fn begin(&self, seed: Option<&Machine>, flags: &[&str]) -> Node {
+        let (resp, http) = (free_address(), free_address());
+        let mut command = default_command(&self.folder, flags);
+        let addresses = [("listen", resp), ("http", http), ("peer-listen", self.peer)].into_iter();
+        command.args(addresses.chain(seed.map(|it| ("seed", it.peer))).map(|(name, at)| format!("--{name}={at}")));
+        let mut node = Node::spawn(command);
+        (node.resp, node.http) = (resp, http);
+        node
+    }
+
+    fn start(&self, seed: Option<&Machine>, flags: &[&str]) -> Node {
+        let mut node = self.begin(seed, flags);
+        node.until_ready();
+        node
+    }
+}
+
+fn setting(node: &Node, name: &str) -> String {
+    text(&node.connect().call(&["CONFIG", "GET", name]).elements()[1])
+}
+
+#[test]
+fn a_node_without_a_backend_or_a_mode_takes_those_of_its_cluster() {
+    let cache = ["--maxmemory", "64mb", "--maxmemory-policy", "allkeys-lru"];
+    for (of_first, of_second, is_on_disk, mode) in [
+        (&["--backend", "memory", "--server-mode", "auto"][..], &[][..], "no", "auto"),
+        (&[], &cache, "yes", "standalone"),
+    ] {
+        let (one, two) = (Machine::new(), Machine::new());
+        let first = one.start(None, of_first);
+        check(&mut first.connect(), "SET k v => OK");
+        let second = two.start(Some(&one), of_second);
+        check(&mut second.connect(), "GET k => v");
+        assert_eq!([setting(&second, "appendonly"), setting(&second, "server-mode")], [is_on_disk, mode]);
+        assert_eq!(fs::read_dir(two.folder.path()).unwrap().count(), usize::from(is_on_disk == "yes"));
+    }
+}
+
+#[test]
+fn a_member_in_memory_stays_so_when_it_restarts_without_a_backend() {
+    let (one, two) = (Machine::new(), Machine::new());
+    let _first = one.start(None, &["--backend", "memory"]);
+    for (life, is_refused) in [true, false].into_iter().enumerate() {
+        let mut second = two.start(Some(&one), &["--dir", "d"]);
+        assert_eq!(second.output().contains("starts again with the backend of its cluster"), is_refused);
+        assert_eq!(
+            until("the node takes writes", || {
+                let reply = ask(&mut second.connect(), &format!("SET life {life}"));
+                (!reply.is_error()).then(|| setting(&second, "appendonly"))
+            }),
+            "no"
+        );
+        second.signal(libc::SIGTERM);
+        assert!(second.wait().success());
+    }
+}
+
+#[test]
+fn no_member_gets_a_password_beside_an_open_peer_port() {
+    let (one, two, three) = (Machine::new(), Machine::new(), Machine::new());
+    let first = one.start(None, &["--insecure"]);
+    let _second = two.start(Some(&one), &[]);
+    let refusal = text(&ask(&mut first.connect(), "CONFIG SET requirepass sesame"));
+    assert!(refusal.contains("nothing was changed") && refusal.contains("--secret-file"), "{refusal}");
+    let (four, open) = (Machine::new(), ["--insecure"]);
+    let other = three.start(None, &open);
+    check(&mut other.connect(), "CONFIG SET requirepass sesame => OK");
+    let mut refused = four.begin(Some(&three), &[]);
+    assert!(!refused.wait().success() && refused.output().contains("without a login"), "{}", refused.output());
+}
+
+#[test]
+fn a_member_logs_a_setting_that_its_cluster_overrules_and_keeps_its_password() {
+    let (one, two) = (Machine::new(), Machine::new());
+    let secret = new_secret(&one.folder);
+    let flags = ["--secret-file", &secret, "--requirepass", "sesame", "--timeout", "50"];
+    let first = one.start(None, &flags);
+    let mut client = first.connect();
+    check(&mut client, "AUTH sesame => OK\nCONFIG SET timeout 60 => OK");
+    assert_eq!(text(&client.call(&["CONFIG", "SET", "requirepass", ""])), "OK");
+    let second = two.start(Some(&one), &flags);
+    assert!(text(&ask(&mut second.connect(), "GET k")).starts_with("NOAUTH"));
+    check(&mut second.connect(), "AUTH sesame => OK\nCONFIG GET timeout => timeout 60");
+    assert!(second.output().contains("admin unset timeout"), "{}", second.output());
+    check(&mut client, "CONFIG SET requirepass other => OK");
+    let refusal = text(&client.call(&["CONFIG", "SET", "requirepass", ""]));
+    assert!(refusal.contains("started with a password"), "{refusal}");
+}
