@@ -68,7 +68,8 @@ fn assert_holds(node: &Node, value: &str) {
 #[test]
 fn clients_are_told_the_address_that_is_advertised() {
     let place = member();
-    let node = Node::start(&["--peer-listen", &place.peer, "--advertise-client", "192.0.2.7:7000"]);
+    let node =
+        Node::start(&["--server-mode=auto", "--peer-listen", &place.peer, "--advertise-client", "192.0.2.7:7000"]);
     let slots = until("the node knows its slots", || {
         let slots = node.connect().call(&["CLUSTER", "SLOTS"]);
         (!slots.elements().is_empty()).then_some(slots)
@@ -614,7 +615,7 @@ fn a_node_that_joins_answers_for_all_keys() {
 
 #[test]
 fn a_node_says_of_itself_that_it_is_one_of_a_cluster_or_stands_alone() {
-    let place = member();
+    let place = member().with(&["--server-mode=auto"]);
     for (node, mode, enabled) in [(place.start(&[]), "cluster", 1), (Node::start(&[]), "standalone", 0)] {
         let mut client = node.connect();
         let Reply::Array(fields) = client.call(&["HELLO", "2"]) else { panic!("HELLO answers with fields") };

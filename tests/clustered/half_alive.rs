@@ -52,7 +52,7 @@ fn count_up(node: &Node, to: i64) {
 
 #[test]
 fn both_ends_of_a_broken_link_serve_all_keys_and_every_status_names_it() {
-    let (cluster, network) = networked(&[]);
+    let (cluster, network) = networked(&["--sentinel-name=mymaster"]);
     // The first node leads.
     network.cut(0, 1);
     for node in &cluster.nodes {
@@ -134,7 +134,7 @@ fn assert_slow_node_gives_up(cluster: &Cluster, slow: usize) {
 
 #[test]
 fn a_node_that_is_cut_off_is_not_ready_and_calls_no_sentinel_client() {
-    let (cluster, network) = networked(&[]);
+    let (cluster, network) = networked(&["--sentinel-name=mymaster"]);
     let (lonely, master) = (&cluster.nodes[2], || cluster.ask(2, "SENTINEL GET-MASTER-ADDR-BY-NAME mymaster"));
     assert_eq!(master().elements()[1], Reply::bulk(cluster.nodes[0].resp.port().to_string()));
     network.cut_off(2);

@@ -81,8 +81,9 @@ fn a_cache_that_restarts_under_cluster_maxmemory_keeps_its_keys() {
 #[test]
 fn clients_of_sentinel_and_of_redis_cluster_are_sent_to_host_names() {
     let names = ["a.example", "b.example", "c.example"];
-    let cluster =
-        Cluster::plan(3, &[]).each_member(|at, member| member.with(&["--advertise-hostname", names[at]])).start();
+    let cluster = Cluster::plan(3, &["--server-mode=auto"])
+        .each_member(|at, member| member.with(&["--advertise-hostname", names[at]]))
+        .start();
     cluster.until_whole();
     for at in 0..3 {
         until("the slots have all names", || {
@@ -95,7 +96,7 @@ fn clients_of_sentinel_and_of_redis_cluster_are_sent_to_host_names() {
         let master = cluster.ask(at, "SENTINEL get-master-addr-by-name mymaster");
         assert!(names.contains(&&*text(&master.elements()[0])), "{master:?}");
     }
-    let named = Node::start(&["--advertise-client", "localhost:7379"]);
+    let named = Node::start(&["--advertise-client", "localhost:7379", "--sentinel-name=mymaster"]);
     assert_eq!(
         text(&ask(&mut named.connect(), "SENTINEL get-master-addr-by-name mymaster").elements()[0]),
         "localhost"

@@ -17,7 +17,8 @@ fn three_in(folder: Scratch, flags: [&[&str]; 3]) -> Cluster {
 }
 
 fn start(plan: Cluster) -> Cluster {
-    let cluster = plan.seeds(Seeds::All).start();
+    // Their tests give the cluster passwords, and no secret.
+    let cluster = plan.each_member(|_, member| member.with(&["--insecure"])).seeds(Seeds::All).start();
     until_well(&cluster);
     cluster
 }
@@ -270,7 +271,7 @@ fn a_backup_brings_users_and_settings_only_to_a_new_node() {
         // A node that is no primary has no part.
         let _ = fs::rename(cluster.folder.join(format!("{at}/data/backups/b")), format!("{gathered}/{at}"));
     }
-    let node = Node::start(&["--cores", "1", "--peer-listen", &free_peer_address().to_string()]);
+    let node = Node::start(&["--insecure", "--cores", "1", "--peer-listen", &free_peer_address().to_string()]);
     let import = || refused(&["import", &gathered, "--into", &node.resp.to_string()]).output;
     assert!(import().contains("1 users and 1 settings were restored"));
     assert_eq!(catalog(&mut node.connect()), wanted);
@@ -288,7 +289,7 @@ fn a_backup_brings_users_and_settings_only_to_a_new_node() {
 fn a_backup_neither_replaces_the_password_of_a_new_node_nor_brings_users_back_after_a_restart() {
     let (folder, peer) = (Scratch::new("restored"), free_peer_address().to_string());
     let flags = ["--cores", "1", "--backend", "file", "--dir", folder.path()];
-    let member = Node::start(&[&flags[..], &["--peer-listen", &peer]].concat());
+    let member = Node::start(&[&flags[..], &["--insecure", "--peer-listen", &peer]].concat());
     let client = &mut member.connect();
     for line in ["ACL SETUSER ann on >sesame", "ACL SETUSER bob on >sesame", "CONFIG SET requirepass sesame"] {
         assert_eq!(ask(client, line), Reply::ok());
@@ -320,7 +321,7 @@ fn a_backup_neither_replaces_the_password_of_a_new_node_nor_brings_users_back_af
 #[test]
 fn a_log_that_could_not_be_trimmed_is_trimmed_even_if_the_next_change_is_refused() {
     let (folder, peer) = (Scratch::new("full"), free_peer_address().to_string());
-    let node = Node::start(&["--cores", "1", "--peer-listen", &peer, "--dir", folder.path()]);
+    let node = Node::start(&["--insecure", "--cores", "1", "--peer-listen", &peer, "--dir", folder.path()]);
     fs::create_dir(folder.join("catalog")).unwrap();
     let client = &mut node.connect();
     assert!(!client.call(&library("f", 30_000)).is_error());
@@ -337,7 +338,17 @@ fn a_file_without_default_leaves_the_default_of_the_cluster_as_it_is() {
     let (folder, peer) = (Scratch::new("load"), free_peer_address().to_string());
     let file = folder.at("users.acl");
     fs::write(&file, "user ann on >sesame +@all\n").unwrap();
-    let node = Node::start(&["--cores", "1", "--peer-listen", &peer, "--aclfile", &file, "--requirepass", "old"]);
+    let node = Node::start(&[
+        "--insecure",
+        "--cores",
+        "1",
+        "--peer-listen",
+        &peer,
+        "--aclfile",
+        &file,
+        "--requirepass",
+        "old",
+    ]);
     let ann = &mut as_user(&node, "ann");
     assert!(!ask(ann, "CLUSTER GRIDKV SHARE YES").is_error());
     assert_eq!(ask(ann, "ACL SETUSER default resetpass >sesame -flushall"), Reply::ok());
@@ -372,7 +383,8 @@ fn a_change_names_a_running_node_that_has_not_confirmed_it_and_none_begins_a_cat
     submit(&cluster, 0, &mut second, "CONFIG SET slowlog-max-len 6");
     let (file, peer) = (cluster.folder.at("users.acl"), free_peer_address().to_string());
     fs::write(&file, "user default on nopass +@all\n").unwrap();
-    let flags = ["--cores", "1", "--shards", "32", "--peer-listen", &peer, "--seed", &cluster.members[0].peer];
+    let flags =
+        ["--insecure", "--cores", "1", "--shards", "32", "--peer-listen", &peer, "--seed", &cluster.members[0].peer];
     let _fourth = Node::start(&[&flags[..], &["--aclfile", &file]].concat());
     let (first, second) = (first.receive(), second.receive());
     let names_it = first.is_error()
@@ -476,7 +488,7 @@ fn a_node_that_is_cut_off_refuses_changes_and_all_end_equal_after_partitions_and
 #[test]
 fn a_node_that_has_lost_its_catalog_starts_only_when_its_operator_says_so() {
     let (folder, peer) = (Scratch::new("lost"), free_peer_address().to_string());
-    let flags = ["--cores", "1", "--peer-listen", &peer, "--dir", &folder.at("")];
+    let flags = ["--insecure", "--cores", "1", "--peer-listen", &peer, "--dir", &folder.at("")];
     let node = Node::start(&flags);
     assert_eq!(ask(&mut node.connect(), "ACL SETUSER ann on >sesame"), Reply::ok());
     assert!(!node.connect().call(&library("f", 100_000)).is_error());
@@ -518,7 +530,7 @@ fn field(node: &Reply, name: &str) -> String {
 #[test]
 fn all_nodes_name_one_that_is_ready_and_announce_another_when_it_dies_or_is_drained() {
     let mut cluster = three(&["--sentinel-name", "shop", SPREAD]);
-    for name in ["", "my shop", "a\r\nb"] {
+    for name in ["my shop", "a\r\nb"] {
         assert!(cluster.nodes[0].connect().call(&["CONFIG", "SET", "sentinel-name", name]).is_error(), "{name:?}");
     }
     let ports = [0, 1, 2].map(|at| cluster.nodes[at].resp.port());

@@ -15,7 +15,7 @@ const PER_MIB: usize = 950;
 
 /// Three nodes, each with its own further flags, when all copies are complete and the primaries are in their places.
 fn cluster(flags: [&[&str]; 3]) -> Vec<Node> {
-    let plan = Cluster::plan(3, &["--replication", "log", "--scan-scope", "node"]);
+    let plan = Cluster::plan(3, &["--replication", "log", "--scan-scope", "node", "--server-mode=auto"]);
     let mut plan = plan.each_member(|at, member| member.with(flags[at]).patient().without_dir());
     plan.grow_to(1);
     let cluster = plan.start_together();

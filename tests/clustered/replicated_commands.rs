@@ -179,7 +179,7 @@ fn until_nothing_more_is_sent(node: &Node) {
 #[test]
 fn wait_speaks_about_the_writes_of_its_connection_and_fails_if_a_failover_has_undone_one() {
     const UNDONE: &str = "ERR a failover has undone a write";
-    let members = Cluster::restartable(3, &[ON_DISK, &[SPREAD, UNORDERED]].concat());
+    let members = Cluster::restartable(3, &[ON_DISK, &[SPREAD, UNORDERED, "--server-mode=auto"]].concat());
     let signal = |nodes: &[usize], signal| nodes.iter().for_each(|&at| members.nodes[at].signal(signal));
     let [loser, filler, keeper, idle] = &mut [(); 4].map(|()| members.nodes[0].connect());
     [&mut *loser, &mut *filler, &mut *keeper].into_iter().for_each(|it| says(it, "CLIENT CONSISTENCY one", "OK"));

@@ -638,7 +638,7 @@ fn a_kill_of_the_sequencer_loses_no_reply_and_runs_nothing_twice_on_five_nodes()
 
 #[test]
 fn operators_and_sentinel_clients_are_shown_the_sequencer_and_cluster_clients_all_nodes() {
-    let mut cluster = Cluster::restartable(3, &[]);
+    let mut cluster = Cluster::restartable(3, &["--server-mode=auto"]);
     // After its restart another node is the sequencer, and yet another one may have run longest.
     let first = switch_on(&cluster);
     cluster.kill(first);

@@ -272,7 +272,7 @@ fn without_the_sequencer_and_some_shards_the_others_serve_and_the_status_says_wh
     let frozen = [sequencer, *partners.find(|at| !holders[0].contains(at)).unwrap()];
     let (node, is_done) = (other_than(&cluster, &frozen), &AtomicBool::new(false));
     let client = &mut node.connect();
-    let is_low = |key: &String| ask(client, &format!("CLUSTER KEYSLOT {key}")).integer() < 8192;
+    let is_low = |key: &String| crate::support::resp::slot_of(key.as_bytes()) < 8192;
     let (low, high): (Vec<_>, Vec<_>) = (0..200).map(|nth| format!("key{nth}")).partition(is_low);
     let each = |keys: &[String], line: &str| String::from_iter(keys.iter().map(|key| line.replace('#', key)));
     assert!(!send(client, &each(&high, "SET # 1\n")).iter().any(Reply::is_error));

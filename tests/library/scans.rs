@@ -52,7 +52,7 @@ fn an_application_scans_and_deletes_in_its_whole_cluster() {
         assert_eq!(db.delete_prefix("key:"), Ok(1200));
         assert_eq!(ask(client, &format!("EXISTS other:0000 {}", keys.join(" "))).integer(), 1);
         assert_eq!(db.scan_keys("").count(), 100);
-        let slot = ask(client, "CLUSTER KEYSLOT other:0007").integer() as u16;
+        let slot = crate::support::resp::slot_of(b"other:0007");
         db.apply(&[Change::Reset { slots: 0..=slot - 1 }, Change::Reset { slots: slot + 1..=16383 }]).unwrap();
         assert_eq!(sorted(db.scan_keys("").map(|key| word(&key.unwrap()))), ["other:0007"]);
     }

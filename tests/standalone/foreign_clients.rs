@@ -93,7 +93,7 @@ fn node_counts(text: &str) -> String {
 #[test]
 #[ignore = "needs Python clients"]
 fn redis_py_in_a_cluster() {
-    let mut cluster = Cluster::of_three();
+    let mut cluster = Cluster::of_three_with(&["--server-mode=auto"]);
     let text = run(Command::new(root().join(".venv/bin/python"))
         .args(["-m", "pytest", "test_cluster.py"])
         .current_dir(root().join("tests/clients/python"))
@@ -118,7 +118,7 @@ fn node_cluster_clients(ports: &str) {
 #[test]
 #[ignore = "needs Node.js clients"]
 fn node_redis_and_ioredis_in_a_cluster() {
-    let mut cluster = Cluster::of_three();
+    let mut cluster = Cluster::of_three_with(&["--server-mode=auto"]);
     node_cluster_clients(&cluster.ports());
     cluster.nodes.iter_mut().for_each(Node::assert_well);
 }
@@ -152,7 +152,7 @@ fn go_redis_on_two_cores() {
 #[test]
 #[ignore = "needs go-redis"]
 fn go_redis_in_a_cluster() {
-    let mut cluster = Cluster::of_three();
+    let mut cluster = Cluster::of_three_with(&["--server-mode=auto"]);
     go_redis("TestCluster", "GRIDKV_PORTS", &cluster.ports());
     cluster.nodes.iter_mut().for_each(Node::assert_well);
 }
@@ -160,7 +160,7 @@ fn go_redis_in_a_cluster() {
 #[test]
 #[ignore = "needs redis-cli"]
 fn redis_cli_in_a_cluster() {
-    let cluster = Cluster::of_three();
+    let cluster = Cluster::of_three_with(&["--server-mode=auto"]);
     // With `-c` redis-cli would follow redirections; there must be none.
     for (n, node) in cluster.nodes.iter().enumerate() {
         assert_eq!(run(redis_cli(node).args(["-c", "set", &format!("cli:{n}"), "v"])), "OK\n");

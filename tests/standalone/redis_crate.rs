@@ -111,7 +111,7 @@ fn optimistic_locking_loses_no_update() -> RedisResult<()> {
 /// The crate's client for Redis Cluster asks one node for the slots and then uses all three.
 #[test]
 fn a_cluster_serves_clients_that_know_clusters() -> RedisResult<()> {
-    let cluster = Cluster::of_three();
+    let cluster = Cluster::of_three_with(&["--server-mode=auto"]);
     let urls: Vec<String> = cluster.nodes.iter().map(|node| format!("redis://{}", node.resp)).collect();
     for url in &urls {
         let mut c = ClusterClient::new(vec![url.as_str()])?.get_connection()?;

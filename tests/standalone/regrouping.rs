@@ -215,7 +215,10 @@ fn run_jobs(node: &Node, most: usize) -> Vec<String> {
 
 #[test]
 fn the_keys_of_a_queue_are_learned_and_those_of_a_cache_are_not() {
-    let (alone, cluster) = (two_cores(&["--peer-listen", "127.0.0.1:0"]), Cluster::of_three_with(&[SPREAD]));
+    let (alone, cluster) = (
+        two_cores(&["--peer-listen", "127.0.0.1:0", "--server-mode=auto"]),
+        Cluster::of_three_with(&[SPREAD, "--server-mode=auto"]),
+    );
     for node in [&alone, &cluster.nodes[1]] {
         assert_eq!(
             until("a rule is learned", || Some(run_jobs(node, 100)).filter(|it| !it.is_empty())),

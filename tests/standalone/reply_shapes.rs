@@ -58,7 +58,7 @@ fn commands_about_the_connection_and_the_node_answer_as_in_redis() {
 
 #[test]
 fn the_further_addresses_of_a_slot_are_a_map() {
-    let node = Node::start(&["--cores", "1", "--peer-listen", &free_peer_address().to_string()]);
+    let node = Node::start(&["--server-mode=auto", "--cores", "1", "--peer-listen", &free_peer_address().to_string()]);
     let mut client = node.connect();
     for (protocol, further) in [("2", Reply::Array(Vec::new())), ("3", Reply::Map(Vec::new()))] {
         client.call(&["HELLO", protocol]);

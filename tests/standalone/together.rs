@@ -90,7 +90,7 @@ fn commands_and_rights_see_kept_keys_by_their_names() {
 
 #[test]
 fn a_cluster_keeps_keys_together_through_a_failover() {
-    let mut cluster = Cluster::of_three_with(&["--together", RULES, "--replication", "log"]);
+    let mut cluster = Cluster::of_three_with(&["--together", RULES, "--replication", "log", "--server-mode=auto"]);
     check_commands(&cluster.nodes[1]);
     let (client, bull) = (&mut cluster.nodes[0].connect(), slot_of(b"bull:"));
     check(
@@ -141,7 +141,13 @@ fn primaries(client: &mut Client, slots: &[u16]) -> Vec<i64> {
 
 #[test]
 fn each_node_becomes_the_primary_of_its_share_of_the_groups() {
-    let cluster = Cluster::of_three_with(&["--together", "db:0 db:1 db:2 db:3 db:4 db:5", "--replication", "log"]);
+    let cluster = Cluster::of_three_with(&[
+        "--together",
+        "db:0 db:1 db:2 db:3 db:4 db:5",
+        "--replication",
+        "log",
+        "--server-mode=auto",
+    ]);
     let client = &mut cluster.nodes[0].connect();
     let slots = [0, 1, 2, 3, 4, 5].map(|database| {
         ask(client, &format!("SELECT {database}"));

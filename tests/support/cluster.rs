@@ -61,12 +61,14 @@ impl Cluster {
         for node in &cluster.nodes {
             let mut client = node.connect();
             until("three copies of every shard", || {
-                let info = client.call(&["CLUSTER", "INFO"]);
-                let ok = info.bytes().starts_with(b"cluster_state:ok\r\n");
                 let status = client.call(&["CLUSTER", "GRIDKV", "STATUS"]);
                 let status: Value = serde_json::from_slice(status.bytes()).expect("JSON");
                 let whole = status["shards"]["degraded"] == 0 && status["shards"]["moving"] == 0;
-                (ok && whole && status["members"]["alive"] == N).then_some(())
+                (whole
+                    && status["shards"]["blocked"] == 0
+                    && status["state"] != "isolated"
+                    && status["members"]["alive"] == N)
+                    .then_some(())
             });
         }
         cluster

@@ -6,9 +6,7 @@ use crate::support::{Cluster, Node, Seeds, free_address, until};
 
 #[test]
 fn a_cluster_in_standalone_mode_is_one_plain_server() {
-    let cluster = Cluster::plan(2, &["--server-mode", "standalone", "--replicas", "1", "--expect-nodes", "2"])
-        .seeds(Seeds::All)
-        .start_together();
+    let cluster = Cluster::plan(2, &["--replicas", "1", "--expect-nodes", "2"]).seeds(Seeds::All).start_together();
     let client = &mut cluster.nodes[1].connect();
     for line in [
         "CLUSTER INFO",
@@ -40,7 +38,8 @@ fn a_cluster_in_standalone_mode_is_one_plain_server() {
 
 #[test]
 fn a_node_points_to_standalone_mode_when_it_follows_a_plain_server() {
-    let (plain, node) = (Node::start(&[]), Node::start(&["--peer-listen", &free_address().to_string()]));
+    let (plain, node) =
+        (Node::start(&[]), Node::start(&["--server-mode=auto", "--peer-listen", &free_address().to_string()]));
     check(&mut node.connect(), &format!("REPLICAOF 127.0.0.1 {} => OK", plain.resp.port()));
     until("the hint", || node.output().contains("--server-mode standalone").then_some(()));
 }

@@ -320,7 +320,10 @@ fn the_lowest_numbers_saturate_a_bit_field_as_in_redis() {
 fn an_import_into_a_node_that_presents_a_cluster_points_to_the_server_mode() {
     let peers = support::free_peer_address().to_string();
     for (peers, is_cluster) in [(&*peers, true), ("none", false)] {
-        let output = import(&golden("redis-7.0.rdb"), &Node::start(&["--cores", "1", "--peer-listen", peers]));
+        let output = import(
+            &golden("redis-7.0.rdb"),
+            &Node::start(&["--cores", "1", "--peer-listen", peers, "--server-mode=auto"]),
+        );
         assert_eq!(text(&output.stderr).contains("--server-mode standalone"), is_cluster, "{output:?}");
     }
 }
