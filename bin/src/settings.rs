@@ -374,6 +374,9 @@ fn from(
     let found = storage::choose(&mut told, |name| origin(name).is_some(), DirectorySurvey::of, of_cluster);
     add_cluster(&mut told, origin("peer_listen").is_some() || found.has_peers)?;
     let fitted = system.group.map(|group| told.node.fit_into_group(group, |name| origin(name).is_some()));
+    if let (None, Some(machine), None) = (&fitted, system.machine, origin("maxmemory_clients")) {
+        told.node.fit_into_machine(machine);
+    }
     let fitted = fitted.unwrap_or_default();
     let wanted = told.node.limits.max_value;
     complete(&mut told)?;

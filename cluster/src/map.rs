@@ -62,7 +62,9 @@ pub(crate) use sizes::majority;
 #[cfg(test)]
 pub(crate) use switching::testing as switch_testing;
 pub use switching::{ModeSwitch, SwitchStage, SwitchStep};
-pub use version::{HIGHEST_VERSION, LEADERLESS_VERSION, LOG_2_VERSION, LOG_3_VERSION, LOG_4_VERSION, LOG_VERSION};
+pub use version::{
+    HIGHEST_VERSION, LEADERLESS_VERSION, LOG_2_VERSION, LOG_3_VERSION, LOG_4_VERSION, LOG_5_VERSION, LOG_VERSION,
+};
 
 // Deprecated names, which programs of a release may use.
 #[doc(hidden)]

@@ -31,7 +31,7 @@ const OPTIONAL_SETTINGS: &[(u64, &str, &[&str])] = &[
     (4, "ordered-pipelines", &["yes", "no"]),
     (3, "together-learning", &["no"]),
     (4, "pin-connections", &["yes"]),
-    (4, "refuse-parts", &["yes"]),
+    (4, "refuse-parts", &["no"]),
     (4, "read-leases", &["yes"]),
     (2, "notify-keyspace-events", &["Kl", "KEA"]),
     (4, "max-pending", &["1", "2", "7"]),

@@ -20,7 +20,7 @@
 //! Not here: how many bytes a request needs, and what a client does while it has no room.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 /// A request or a reply of up to this size needs no grant. It is counted with its holder afterwards.
 pub const FREE_BYTES: usize = 4 << 10;
@@ -88,7 +88,6 @@ pub struct ClientBudget {
     /// Bytes of the holder that has passed the limit. They do not stand in the way of others.
     beyond: AtomicUsize,
     waiters: AtomicUsize,
-    refuses_parts: AtomicBool,
 }
 
 /// A part of a [`ClientBudget`]. It is given back when dropped.
@@ -108,14 +107,7 @@ impl Default for ClientBudget {
     fn default() -> ClientBudget {
         let zero = || AtomicUsize::new(0);
         let limit = AtomicUsize::new(usize::MAX / 2);
-        ClientBudget {
-            limit,
-            passing: zero(),
-            used: zero(),
-            beyond: zero(),
-            waiters: zero(),
-            refuses_parts: false.into(),
-        }
+        ClientBudget { limit, passing: zero(), used: zero(), beyond: zero(), waiters: zero() }
     }
 }
 
@@ -124,16 +116,6 @@ impl ClientBudget {
     pub fn set_limit(&self, limit: usize, passing: usize) {
         self.limit.store(limit, Relaxed);
         self.passing.store(passing, Relaxed);
-    }
-
-    /// Sets [`ClientBudget::refuses_parts`].
-    pub fn refuse_parts(&self, refuses: bool) {
-        self.refuses_parts.store(refuses, Relaxed);
-    }
-
-    /// Whether a transaction whose undo needs too much memory is refused, instead of going on without it.
-    pub fn refuses_parts(&self) -> bool {
-        self.refuses_parts.load(Relaxed)
     }
 
     /// The limit in bytes.

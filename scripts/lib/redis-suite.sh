@@ -9,8 +9,9 @@ test_redis_suite() {
     ensure_redis_suite
     port=$(free_port)
     http=$(free_port "$port")
+    # The suite has transactions with DEBUG, CONFIG SET and CLIENT PAUSE, which run only in parts.
     "$program" --listen "127.0.0.1:$port" --http "127.0.0.1:$http" --peer-listen none --backend memory \
-        --cores "$(cores_up_to 2)" >"$log" 2>&1 &
+        --refuse-parts=no --cores "$(cores_up_to 2)" >"$log" 2>&1 &
     # Not local: the trap runs when the function is over.
     pid=$!
     trap 'kill "$pid" 2>/dev/null || true' EXIT
@@ -26,7 +27,7 @@ test_redis_suite() {
     return "$code"
 }
 
-# test_redis_suite_on_cluster PROGRAM FLAGS...: the same through one of three nodes with default settings.
+# test_redis_suite_on_cluster PROGRAM FLAGS...: the same through one of three nodes.
 test_redis_suite_on_cluster() {
     local program=$1 n port=0 http=0 peer=0 seeds=() log
     shift
@@ -41,7 +42,7 @@ test_redis_suite_on_cluster() {
         peer=$(free_port "$http")
         log=$TARGET/test-logs/redis-suite-node-$n.log
         "$program" --listen "127.0.0.1:$port" --http "127.0.0.1:$http" --peer-listen "127.0.0.1:$peer" "${seeds[@]}" \
-            --backend memory --insecure --cores "$(cores_up_to 2)" >"$log" 2>&1 &
+            --backend memory --insecure --refuse-parts=no --cores "$(cores_up_to 2)" >"$log" 2>&1 &
         pids+=($!)
         wait_for_node $! "$http" 30 "$log"
         seeds=(--seed "127.0.0.1:$peer")

@@ -803,7 +803,7 @@ impl CallAccounts for CoreBackplane<'_> {
     }
 
     fn refuses_parts(&self) -> bool {
-        self.state.settings.config.limits.refuse_parts && !self.core.owners.together.is_loose()
+        self.state.refuses_parts()
     }
 
     #[cold]

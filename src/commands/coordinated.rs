@@ -87,7 +87,7 @@ async fn finish(core: &CoreRc, caller: &Caller, placed: &PlacedWork, result: Res
     if matches!(result, Err(WorkHalt::TooLarge))
         && caller.writes.is_some()
         && placed.may_run_in_parts(&core.topology.owners)
-        && !core.state.borrow().settings.config.limits.refuse_parts
+        && !core.state.borrow().refuses_parts()
     {
         return in_parts(core, caller, Transaction::read(&placed.work.packed).expect("this node has packed it")).await;
     }

@@ -48,6 +48,9 @@ const CLIENTS: u64 = 8;
 const COPIES: u64 = 16;
 const LONGEST_VALUE: u64 = 32;
 const LEAST_DATA: u64 = 8;
+/// The part of a machine that is for clients, as a divisor, and the least that they get there.
+const CLIENTS_OF_MACHINE: u64 = 4;
+const LEAST_FOR_CLIENTS: u64 = 512 * MIB;
 /// How many times `maxmemory_clients` must hold a value that is replicated: a write has it four times, and may take
 /// three quarters of the limit.
 pub(super) const CLIENTS_PER_REPLICATED: usize = 6;
@@ -65,6 +68,13 @@ impl Config {
     pub fn fit_into_group(&mut self, group: u64, is_given: impl Fn(&str) -> bool) -> Vec<&'static str> {
         let cores = self.expected_cores();
         self.fit_with_cores(group, cores, &is_given)
+    }
+
+    /// Lowers the default of `maxmemory_clients` on a small machine that has no control group.
+    #[doc(hidden)]
+    pub fn fit_into_machine(&mut self, machine: u64) {
+        let clients = whole_mib(machine / CLIENTS_OF_MACHINE).max(LEAST_FOR_CLIENTS);
+        self.limits.maxmemory_clients = self.limits.maxmemory_clients.min(clients as usize);
     }
 
     /// How many cores the node will take on this machine.
@@ -224,7 +234,7 @@ mod tests {
             config.complete();
             (config.limits.max_value >> 20, config.limits.maxmemory_clients >> 20)
         };
-        assert_eq!([256, 1024, 65_536].map(|mib| limits(mib, &[], |_| {})), [(5, 32), (21, 128), (64, 512)]);
+        assert_eq!([256, 1024, 65_536].map(|mib| limits(mib, &[], |_| {})), [(5, 32), (21, 128), (64, 2048)]);
         assert_eq!(limits(256, &["max_value"], |limits| limits.max_value = 10 << 20), (10, 60));
         assert_eq!(limits(256, &["maxmemory_clients"], |limits| limits.maxmemory_clients = 12 << 20), (2, 12));
     }

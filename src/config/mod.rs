@@ -427,12 +427,12 @@ pub struct RequestLimits {
     /// The silence of a client after which TCP probes whether it is still there; 0 means never. Default: 300 s.
     pub tcp_keepalive: Duration,
     /// Bytes of requests, transactions and replies of all clients together. A request without room waits, or is refused
-    /// without effect. Default: 512 MiB.
+    /// without effect. Default: 2 GiB.
     pub maxmemory_clients: usize,
     /// Requests of a connection that may wait for other cores at once. Above it the connection is not read.
     /// Default: 512.
     pub max_pending: usize,
-    /// Commands between `MULTI` and `EXEC`. Default: 65 536.
+    /// Commands between `MULTI` and `EXEC`. Default: 1 048 576.
     pub multi_queue: usize,
     /// Client connections on all cores; further ones get an error and are closed. Lowered at the start, with a
     /// warning, if the limit on open files is too low. Default: 10 000.
@@ -444,7 +444,8 @@ pub struct RequestLimits {
     pub pipeline_order: PipelineOrder,
     /// True means [`PipelineOrder::On`], whatever `pipeline_order` says. Default: no.
     pub ordered_pipelines: bool,
-    /// Whether a request that cannot run as one step is refused, instead of running in parts. Default: no.
+    /// Whether a request that cannot run as one step is refused, instead of running in parts. It has no effect with
+    /// `loose` or in the leaderless mode. Default: yes.
     pub refuse_parts: bool,
     /// Whether each core of a single node runs its part of `MSET`, `MGET`, `DEL` and their like by itself, so that they
     /// are not atomic. Default: no.
@@ -496,14 +497,14 @@ impl Default for RequestLimits {
             pubsub_soft_limit: 8 << 20,
             pubsub_soft_time: Duration::from_secs(60),
             tcp_keepalive: gridkv_net::ring::KEEPALIVE_AFTER,
-            maxmemory_clients: 512 << 20,
+            maxmemory_clients: 2 << 30,
             max_pending: 512,
-            multi_queue: 1 << 16,
+            multi_queue: 1 << 20,
             max_connections: 10_000,
             timeout: Duration::ZERO,
             pipeline_order: PipelineOrder::Auto,
             ordered_pipelines: false,
-            refuse_parts: false,
+            refuse_parts: true,
             split_commands: false,
             pin_connections: false,
         }

@@ -368,8 +368,9 @@ pub static SETTINGS: &[Setting] = &[
         name: "refuse_parts",
         group: DATA,
         at: Running("refuse-parts", |c| YesNo(&mut c.limits.refuse_parts)),
-        help: "Refuse a request that is too large to be atomic, instead of running it in parts",
-        more: "See [TRANSACTIONS](TRANSACTIONS.md#transactions-in-parts).",
+        help: "Refuse a request that cannot be atomic; with `no` it runs in parts",
+        more: "It has no effect with `loose` or `leaderless`. See \
+               [TRANSACTIONS](TRANSACTIONS.md#transactions-in-parts).",
     },
     Setting {
         name: "split_commands",

@@ -11,6 +11,7 @@ use std::time::Instant;
 use gridkv_cluster::era::{PieceRefusal, PieceReplies};
 use gridkv_engine::command::Route;
 use gridkv_engine::hash::{KeyHash, ShardId};
+use gridkv_net::request::MOST_DIRECT_BYTES;
 use gridkv_net::request::packed::{Transaction, fields, joined};
 
 use super::barriers::{await_copies, copies_may_lag};
@@ -60,7 +61,11 @@ impl OnPrimary<'_> {
         let has_scripts = || round.iter().any(|it| !it.work.sources.is_empty());
         // A read that goes the other way can be repeated. Nobody knows which shards a script has used.
         let only_reads = || round.iter().all(|it| it.is_read || is_leased_read(core, it));
+        let is_long = placed.work.packed.len() > MOST_DIRECT_BYTES;
+        // The keys that a script declares do not tell its work.
+        let is_oversized = is_long || placed.is_oversized() && !has_scripts() && keys.shard(keyspace).is_none();
         let is_sequenced = spans
+            && !is_oversized
             && !(keys.needs_locks || only_reads() || needs_barriers && has_scripts())
             && has_sequencer
             && (has_lone_sequencer_core(core) && !needs_barriers || !stays_in_shard());
@@ -81,7 +86,7 @@ impl OnPrimary<'_> {
             return Ok(results);
         }
         // A read needs no record, and no room on the disks.
-        match keys.shard(keyspace).filter(|_| !placed.is_joined && !placed.is_read) {
+        match keys.shard(keyspace).filter(|_| !placed.is_joined && !placed.is_read && !is_long) {
             Some(shard) if spans => return at_primary_of(core, (shard, ShareKind::Write), keys, round).await,
             None if spans && !keys.is_empty() => {
                 if let Some(results) = copies::read(core, round).await {

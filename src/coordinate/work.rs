@@ -1,11 +1,13 @@
 //! Packs coordinated work for the core or the node that will run it, and finds the keys that it names.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
-use gridkv_engine::command::{AtomicRole, CommandId, Spec, script_keys};
+use gridkv_cluster::map::LOG_5_VERSION;
+use gridkv_engine::command::{AtomicRole, CommandId, Property, Spec, script_keys};
 use gridkv_engine::database::Database;
 use gridkv_engine::hash::{KeyHash, Keyspace, ShardId};
 use gridkv_net::frame::OF_PRIMARY;
@@ -20,9 +22,17 @@ use crate::cores::CoreRc;
 use crate::data::atomic::questions::NodeAnswer;
 use crate::data::atomic::sources::{ScriptSource, UNKNOWN_SCRIPT};
 use crate::data::atomic::{AtomicWork, in_database, script};
+use crate::data::progress::note_progress;
 use crate::data::replies::error_reply;
 use crate::data::run::whole::writes;
+use crate::data::share::MOST_SHARED;
 use crate::metrics::Watch;
+
+/// Whether work with so many keys and bytes would hold a core of a cluster for too long if it ran in one go. It runs
+/// alone, shard by shard, under locks.
+pub(super) fn is_oversized(keys: usize, bytes: usize) -> bool {
+    keys > 65_535 || bytes > MOST_SHARED
+}
 
 /// The keys that work is known to use.
 #[derive(Clone, Debug, Default)]
@@ -130,7 +140,7 @@ impl PlacedWork {
     pub(super) fn transaction(core: &CoreRc, caller: &Caller, packed: &[u8]) -> PlacedWork {
         let (mut placed, sound) = (PlacedWork::new(core, caller, true), "this node has checked and packed it");
         let (mut steps, mut args) = (Transaction::read(packed).expect(sound), Vec::new());
-        let mut packer = Packer::new(&steps.watched().collect::<Vec<_>>());
+        let (mut packer, mut loads) = (Packer::new(&steps.watched().collect::<Vec<_>>()), BTreeMap::new());
         for watched in steps.watched() {
             placed.is_outdated |= core.state.borrow().store.together().is_outdated(watched.key);
             placed.keys.add(watched.hash);
@@ -144,6 +154,14 @@ impl PlacedWork {
                 }
             };
             let (args, database) = in_database(spec, &args).expect(sound);
+            // `SCRIPT LOAD` is deferred, but a later command may call its script.
+            if spec.name == "script|load" {
+                loads.extend(script::name_of(args[2]).map(|name| (name.to_vec(), (spec, args[2].to_vec()))));
+            } else if spec.name.starts_with("evalsha")
+                && let Some((load, text)) = loads.get(&args[1].to_ascii_lowercase())
+            {
+                _ = source_of(core, load, text);
+            }
             let watch = (spec.atomic_role() == AtomicRole::Script).then(Watch::each);
             if let Err(text) = placed.add(core, (spec, args, database), &mut packer) {
                 let end = CallEnd::Failed(text.as_bytes());
@@ -229,11 +247,15 @@ impl PlacedWork {
     fn add_keys(&mut self, core: &CoreRc, (spec, args, database): (&'static Spec, &[&[u8]], Database)) {
         let (state, owners, role) = (core.state.borrow(), &core.topology.owners, spec.atomic_role());
         let (rules, keyspace) = (state.store.together(), owners.keyspace());
+        note_progress();
         if role == AtomicRole::Script {
             let declared = script_keys(args).map_or(&[][..], |declared| &args[declared]);
             return declared.iter().for_each(|key| self.keys.add(keyspace.locate(&rules.inner(database, key))));
         }
         self.keys.needs_locks |= role == AtomicRole::AllShards || owners.leaves_shard(spec, args);
+        // A primary of an older program defers fewer commands. With locks, this node runs the work.
+        self.keys.needs_locks |=
+            role == AtomicRole::Deferred && !spec.has(Property::PUBLISHES) && may_meet_old_primary(core);
         self.keys.is_open |= self.keys.needs_locks;
         for key in spec.keys(args).map(|at| args[at]) {
             self.is_outdated |= rules.is_outdated(key);
@@ -282,11 +304,17 @@ impl PlacedWork {
             let joins_any = self.work.sources.is_empty() && other.work.sources.is_empty() && !other.keys.is_empty();
             return self.keys.home(core).is_none() && joins_any || self.keys.home(core) == other.keys.home(core);
         }
+        let are_small = !self.is_oversized() && !other.is_oversized();
         let (owners, [own, other]) = (&core.topology.owners, [&self.keys, &other.keys]);
         owners.spans()
+            && are_small
             && !own.is_empty()
             && !other.is_empty()
             && (own.shard(owners.keyspace()) == other.shard(owners.keyspace()) || has_sequencer(core, self.level))
+    }
+
+    pub(super) fn is_oversized(&self) -> bool {
+        is_oversized(self.keys.others.len(), self.work.packed.len())
     }
 
     /// Whether it is a transaction whose commands may run one by one if it is too large.
@@ -303,6 +331,12 @@ impl PlacedWork {
     pub(crate) fn answers(&self) -> MutexGuard<'_, Vec<Arc<NodeAnswer>>> {
         self.answers.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+fn may_meet_old_primary(core: &CoreRc) -> bool {
+    core.topology.flushes.is_shared()
+        && core.topology.owners.spans()
+        && core.replicated_log().is_some_and(|log| log.view().map.version < LOG_5_VERSION)
 }
 
 /// Whether work at this level goes to a sequencer.

@@ -363,12 +363,17 @@ impl CoreState {
         }
     }
 
+    pub(crate) fn refuses_parts(&self) -> bool {
+        run::whole::refuses_parts(&self.settings, &self.store)
+    }
+
     /// Counts and logs a request that cannot be one step, and runs in parts. Who has chosen that gets no warning.
     pub(crate) fn note_parts(&mut self, from: &dyn std::fmt::Display) {
         self.metrics.split_transactions += 1;
-        let hint = "send commands about the node apart, and fewer keys or bytes at once, or set refuse-parts; see \
+        let hint = "send commands about the node apart, and less at once, and keep room on the disk; see \
             docs/TRANSACTIONS.md";
         if !self.store.together().is_loose()
+            && !self.settings.is_leaderless
             && let Some(left_out) = self.log_lines.splits.due(self.now)
         {
             let text = "a transaction runs in parts: other clients may see some of its writes before the rest";

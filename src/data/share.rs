@@ -38,8 +38,9 @@ use crate::messages::CoreMessages;
 pub(crate) const SHARE_FORM: u8 = 13;
 /// Most bytes of replies, and of changes, that a shard tells with a lock.
 pub(crate) const MOST_FORESEEN: usize = 1 << 20;
-/// Most bytes of all shares of a transaction, and of what one shard lends to another node.
-pub(crate) const MOST_SHARED: usize = gridkv_net::request::MOST_SPANNING_BYTES;
+/// Most bytes of all shares of a transaction that are not staged, and of what one shard lends to another node. With
+/// their heads they fit into one message.
+pub(crate) const MOST_SHARED: usize = 48 << 20;
 const ALL_DATABASES: u8 = u8::MAX;
 
 /// See the file's head.

@@ -46,8 +46,7 @@ impl Core {
         let CoreState { messages, store, settings, gate, now, mesh, .. } = state;
         let (config, mut connections) = (&mut settings.config, self.connections.borrow_mut());
         if connections.is_none() {
-            // Otherwise the connections set these.
-            mesh.budget().refuse_parts(config.limits.refuse_parts);
+            // Otherwise the connections set it.
             mesh.budget().set_limit(config.limits.maxmemory_clients, 0);
         }
         messages.limit_tracked_keys(config.tracking_table_max_keys);

@@ -68,6 +68,10 @@ impl CoreTimer {
         core.state.borrow_mut().attend_heat();
         if let Some(part) = &mut *core.cluster_part.borrow_mut() {
             part.note_busy_time(core.state.borrow().metrics.busy_time);
+            // The probes wait behind its steps, so they would call the primary slow.
+            if part.log().is_some_and(|log| log.has_bulk(part.mono())) {
+                core.topology.busy.note_long_work();
+            }
         }
         if core.topology.cores() > 1 {
             self.attend_siblings(core, now);

@@ -21,7 +21,7 @@ fn version_and_mode(node: &Node) -> (u64, String) {
 
 #[test]
 fn the_founder_sets_the_mode_and_a_joiner_with_the_other_one_warns() {
-    for (mode, other, version) in [("log", "leaderless", 10), ("leaderless", "log", 6)] {
+    for (mode, other, version) in [("log", "leaderless", 11), ("leaderless", "log", 6)] {
         let [first, second, third] = [(); 3].map(|()| free_peer_address().to_string());
         let founder = begin(&first, &["--replication", mode]);
         assert_eq!(version_and_mode(&founder), (version, mode.into()));
@@ -72,30 +72,30 @@ fn a_node_that_is_alone_upgrades_keeps_its_data_and_admits_others() {
     let dir = scratch.join("node");
     let (first, second) = (free_peer_address().to_string(), free_peer_address().to_string());
     let own = [0, 1].map(|n| dir.join(n.to_string()));
-    let has_version = |n: usize| fs::read_to_string(own[n].join("identity")).unwrap().contains("version = 10");
+    let has_version = |n: usize| fs::read_to_string(own[n].join("identity")).unwrap().contains("version = 11");
     let on_disk = |n: usize| {
         ["--backend", "file", "--replication", "leaderless", "--replicas", "1", "--dir", own[n].to_str().unwrap()]
     };
     let mut node = begin(&first, &on_disk(0));
     node.until_ready();
     assert_eq!(node.connect().call(&["SET", "k", "v"]), Reply::ok());
-    assert!(node.admin(&["status"]).text().contains("6; this node's program speaks 10\n") && !has_version(0));
+    assert!(node.admin(&["status"]).text().contains("6; this node's program speaks 11\n") && !has_version(0));
 
     let monitor = ["ACL", "SETUSER", "monitor", "on", ">sesame", "+cluster|info"];
     assert_eq!(node.connect().call(&monitor), Reply::ok());
     let said = node.admin(&["upgrade", "--user", "monitor", "--password", "sesame"]).result().unwrap_err();
     assert!(said.contains("+cluster|gridkv"), "{said}");
 
-    let done = "done: the cluster has version 10, and admits no older program\n";
+    let done = "done: the cluster has version 11, and admits no older program\n";
     assert_eq!(node.admin(&["upgrade"]).result(), Ok(done.into()));
     assert!(has_version(0));
-    assert_eq!(node.admin(&["upgrade", "--json"]).result(), Ok("{\"ok\":true,\"version\":10}\n".into()), "once more");
+    assert_eq!(node.admin(&["upgrade", "--json"]).result(), Ok("{\"ok\":true,\"version\":11}\n".into()), "once more");
 
     drop(node);
     let mut nodes = [begin(&first, &on_disk(0)), begin(&second, &[&on_disk(1)[..], &["--seed", &first]].concat())];
     for node in &mut nodes {
         node.until_ready();
-        assert_eq!(version_and_mode(node), (10, "leaderless".into()));
+        assert_eq!(version_and_mode(node), (11, "leaderless".into()));
         until("the key is read", || (node.connect().call(&["GET", "k"]) == Reply::bulk("v")).then_some(()));
     }
     until("the joiner's directory has the version", || has_version(1).then_some(()));

@@ -93,7 +93,7 @@ fn the_other_nodes_finish_the_flush_of_a_killed_one() {
 
 #[test]
 fn a_long_flush_needs_no_parts_and_ends_before_its_reply() {
-    let cluster = Cluster::of_three_with(&["--refuse-parts"]);
+    let cluster = Cluster::of_three();
     fill(&cluster.nodes[0]);
     let mut client = cluster.nodes[1].connect();
     assert_eq!(ask(&mut client, "FLUSHDB ASYNC"), Reply::ok());

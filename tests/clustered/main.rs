@@ -1,5 +1,6 @@
 //! Clusters of real processes.
 
+mod bulk_transactions;
 mod clients;
 mod cluster;
 mod cluster_backup;

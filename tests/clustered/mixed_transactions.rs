@@ -11,12 +11,11 @@ use crate::support::{Cluster, Node};
 const CLIENTS: usize = 6;
 const ROUNDS: u64 = 120;
 const ACCOUNTS: u64 = 8;
-const LIMITS: [&str; 9] = [
+const LIMITS: [&str; 8] = [
     "--maxmemory=6mb",
     "--maxmemory-policy=volatile-lru",
     "--maxmemory-clients=16mb",
     "--script-time-limit=60ms",
-    "--refuse-parts",
     "--backlog-size=1mb",
     "--oversubscribe",
     "--spin",

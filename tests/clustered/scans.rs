@@ -90,9 +90,10 @@ fn check_all_commands(nodes: &[Node]) {
     assert_eq!(sorted(short.keys), few);
     until("each key was drawn", || (drawn.insert(text(&ask(other, "RANDOMKEY"))) && drawn.len() == 3).then_some(()));
     assert_eq!(sorted(drawn), few);
-    let [.., done] = ["MULTI", "SET k v", "DBSIZE", "DELPREFIX key:", "KEYS *", "EXEC"].map(|line| ask(other, line));
+    let [.., done] = ["MULTI", "SET k v", "DBSIZE", "KEYS k", "EXEC"].map(|line| ask(other, line));
     let left = Reply::Array(vec![Reply::bulk("k")]);
-    assert_eq!(done.elements(), [Reply::ok(), Reply::Integer(4), Reply::Integer(3), left]);
+    assert_eq!(done.elements(), [Reply::ok(), Reply::Integer(4), left.clone()]);
+    assert_eq!(["DELPREFIX key:", "KEYS *"].map(|line| ask(other, line)), [Reply::Integer(3), left]);
 
     let client = &mut clients[0];
     assert!(error(client.call(&["DELPREFIX", ""])).contains("FLUSHDB"));

@@ -26,7 +26,7 @@ fn an_application_sees_the_mode_the_version_and_the_primaries() {
     let seen = until("the joiner is a primary", || {
         Some(view(&second)).filter(|seen| seen.primaries.iter().any(|primary| primary.node == seen.me))
     });
-    assert_eq!((seen.replication, seen.version, seen.primaries.len()), (ReplicationMode::Log, 10, 32));
+    assert_eq!((seen.replication, seen.version, seen.primaries.len()), (ReplicationMode::Log, 11, 32));
     for (placement, primary) in seen.map.placements.iter().zip(seen.primaries.iter()) {
         assert_eq!(placement.orderer(), Some(primary.node));
         assert!((1..=placement.epoch).contains(&primary.term));

@@ -202,6 +202,22 @@ fn a_disk_that_fills_up_under_load_takes_nothing_that_was_answered() {
     }
 }
 
+/// A flush is one step only if the disk has room for that. It is the cure of a full disk, so it is never refused.
+#[test]
+#[ignore = "needs the right to mount"]
+fn a_disk_without_room_for_deletes_is_flushed_on_several_cores() {
+    for flush in ["FLUSHALL", "FLUSHDB"] {
+        let (disk, long) = (Disk::own("flush"), |n: usize| [key(n), vec![b'.'; 30_000]].concat());
+        let node = disk.start("node", 2, FILE);
+        let mut client = node.connect();
+        load(&mut client, 1400, long);
+        disk.fill();
+        assert!((0..1400).any(|n| is_refused(&client.call(&[b"DEL".to_vec(), long(n)]))));
+        assert_eq!(client.call(&[flush]), Reply::ok());
+        assert_eq!(client.call(&["DBSIZE"]).integer(), 0);
+    }
+}
+
 /// The keys are so long that their removal needs more space than the node holds for its log.
 #[test]
 #[ignore = "needs the right to mount"]

@@ -34,7 +34,7 @@ use super::links::LinkIndex;
 use super::origins::is_step;
 use super::primary::{Primary, ServedRequest};
 use super::read_chain::ChainLink;
-use super::steps::{may_miss_share, meets_lock, walk_waits};
+use super::steps::{is_held_up_by_bulk, may_miss_share, meets_lock, walk_waits};
 use super::wire::{Demand, Forward, LogSection, ReplyKind};
 use crate::era::PieceRefusal;
 use crate::era::pieces::{pieces_of, write_refusal};
@@ -53,6 +53,7 @@ const PARTED_PER_MS: usize = 4_000;
 pub(super) const TRIPS_TO_FAIL_OVER: Millis = 10;
 
 /// A request whose work may go in slices gets so many timeouts more, and so do the requests behind such a write.
+/// So does one that a bulk transaction holds up.
 const TIMEOUTS_TO_PREPARE: Millis = 20;
 
 /// See the file's head.
@@ -511,7 +512,11 @@ impl OwnRequest {
         }
         let may_wait = is_served
             && route.reachable.min(heard.count()) >= majority(replicas.len())
-            && cx.now.mono < self.deadline + TIMEOUTS_TO_PREPARE * cx.core.limits.timeout_ms
+            && cx.now.mono < self.deadline + TIMEOUTS_TO_PREPARE * cx.core.limits.timeout_ms;
+        if may_wait && is_held_up_by_bulk(cx, &self.bytes) {
+            return true;
+        }
+        let may_wait = may_wait
             && matches!(self.kind, RequestKind::Conditional | RequestKind::Read)
             && (pass.is_preparing || self.may_be_sliced(runner));
         // Nothing waits behind a read.

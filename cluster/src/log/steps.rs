@@ -21,7 +21,10 @@ use crate::ids::NodeNo;
 use crate::map::LOG_2_VERSION;
 use crate::planted::Bug;
 use crate::spanning::step::{ShardShare, StepReply, TxnStep, TxnTry};
-use crate::spanning::{LockTables, StepEffect, StepPlace, drop_lock, drop_locks};
+use crate::spanning::{LockTables, StepEffect, StepPlace, drop_lock, drop_locks, has_bulk_lock};
+
+/// The record of a staged share may exceed the usual limit by so many times the share's length.
+const RECORD_PER_STAGED: u64 = 2;
 
 /// Whether a linearizable read names a locked key.
 #[inline]
@@ -137,6 +140,7 @@ pub(super) fn run(
         // Its driver runs plain requests without a look at locks.
         TxnStep::Lock(_) | TxnStep::Commit { .. } if cx.core.is_solo => StepReply::NotNow.into(),
         TxnStep::Lock(_) if shortage > Some(DiskRoom::Removals) => StepReply::NoRoom.into(),
+        TxnStep::Stage(..) if shortage > Some(DiskRoom::Removals) => StepReply::NoRoom.into(),
         _ => {
             let before = shortage.map(|room| cx.store.budget_mut().begin_shortage(room == DiskRoom::Removals));
             let effect = run_in_table(cx, copy, runner, &txn, &step);
@@ -144,12 +148,19 @@ pub(super) fn run(
             effect
         }
     };
-    if cx.store.recorder().untaken_changes(cx.shard).len() > cx.core.limits.record_bytes {
+    let staged = match step {
+        TxnStep::Release(ShardShare::Staged(length)) | TxnStep::Commit { own: ShardShare::Staged(length), .. } => {
+            length
+        }
+        _ => 0,
+    };
+    let most = cx.core.limits.record_bytes.saturating_add(staged.saturating_mul(RECORD_PER_STAGED) as usize);
+    if cx.store.recorder().untaken_changes(cx.shard).len() > most {
         copy.undo_request(cx);
         frees = matches!(step, TxnStep::Release(_)) && drop_lock(cx.store, cx.shard, &txn, cx.now.wall).is_some();
         reply = StepReply::TooLarge.to_bytes();
     }
-    if matches!(step, TxnStep::Release(ShardShare::Run(_))) && !cx.core.planted.has(Bug::ReplyNotKept) {
+    if matches!(&step, TxnStep::Release(share) if share.runs()) && !cx.core.planted.has(Bug::ReplyNotKept) {
         reply = cx.core.locks.replies.on_release((cx.shard, cx.term), &txn, cx.now.mono, reply);
     }
     if !is_own && reply.len() > cx.core.limits.message_bytes {
@@ -198,9 +209,20 @@ fn run_in_table(
     )
 }
 
+/// Whether a request that is late is a step of a bulk transaction, or may have waited for one.
+pub(super) fn is_held_up_by_bulk(cx: &ShardContext<'_>, request: &[u8]) -> bool {
+    cx.now.mono < cx.core.locks.bulk_until || TxnStep::try_of(request).is_some_and(|txn| txn.is_bulk())
+}
+
 /// Looks for overdue transactions. Returns whether any is open, so that the core must tick on.
 #[inline]
 pub(super) fn on_tick(cx: &mut ShardContext<'_>, is_serving: bool) -> bool {
+    if cx.store.entries().has_ledger(cx.shard) {
+        let until = cx.now.mono + cx.core.limits.timeout_ms;
+        if cx.core.locks.bulk_until < until && has_bulk_lock(cx.store, cx.shard, cx.view) {
+            cx.core.locks.bulk_until = until;
+        }
+    }
     let is_open = cx.store.entries().has_ledger(cx.shard) && cx.placement().primary == cx.view.me;
     if !is_open || !is_serving || cx.core.planted.has(Bug::NoRecovery) {
         cx.core.locks.on_quiet(cx.shard, cx.now.mono);

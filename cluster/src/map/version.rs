@@ -18,8 +18,10 @@ pub const LOG_2_VERSION: u16 = 8;
 pub const LOG_3_VERSION: u16 = 9;
 /// The cluster version that adds the messages and requests that 34661fe2 does not know.
 pub const LOG_4_VERSION: u16 = 10;
+/// The cluster version that adds the steps and requests that 864bf68e does not know.
+pub const LOG_5_VERSION: u16 = 11;
 /// The highest cluster version that this program speaks.
-pub const HIGHEST_VERSION: u16 = LOG_4_VERSION;
+pub const HIGHEST_VERSION: u16 = LOG_5_VERSION;
 
 impl Map {
     /// The lives whose programs must speak a version before the cluster takes it: the present ones, and the last life

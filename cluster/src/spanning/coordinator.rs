@@ -15,6 +15,9 @@
 //! Each lock and each release is a record in its shard's log. So a try over many shards first asks only the shard in
 //! which the last try has met its rival. The other shards then get no records while that rival stays.
 //!
+//! Shares that would make the `Commit` too long are *staged* first: each goes to its own shard in pieces, and the
+//! outcome has only its length. Long steps leave in waves, so that they neither fill the links nor lie in memory twice.
+//!
 //! The machine is a future. It reads no clock and sends nothing but through its [`TxnHost`], so a simulator runs it.
 //!
 //! Not here: what a step does (`table`), and what the work is (the driver's [`TxnWork`]).
@@ -26,7 +29,7 @@ use gridkv_engine::Millis;
 use gridkv_engine::hash::ShardId;
 
 pub use super::step::PATIENCE_MS;
-use super::step::{LockScope, ShardShare, StepReply, TxnStep, TxnTry};
+use super::step::{BULK_PATIENCE_MS, LockScope, ShardShare, StepReply, TxnStep, TxnTry};
 use super::table::OverdueTxn;
 use crate::planted::{Bug, Planted};
 
@@ -37,6 +40,14 @@ const LONGEST_PAUSE_US: u64 = 16_000;
 /// A try with locks in at most so many shards always asks for all at once. A further round trip would cost more than
 /// their records: it would hold the contended key for longer.
 const FEW_SHARDS: usize = 4;
+/// Most bytes of one piece of a staged share, and of the steps that are under way together, unless one is longer.
+const PIECE_BYTES: usize = 1 << 20;
+const WAVE_BYTES: usize = 4 << 20;
+/// Work of this [weight](TxnWork::weight) is bulk. It gets a further millisecond for so much weight.
+const BULK_WEIGHT: usize = 4 << 20;
+const WEIGHT_PER_MS: usize = 2 << 10;
+/// The time of so many tries of bulk work does not count if they are fenced, as by a new primary of their anchor.
+const FENCED_BULK_TRIES: u64 = 2;
 
 /// Why a step has no reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,6 +74,11 @@ pub trait TxnHost {
     /// Whether further work waits that could be a part of this transaction.
     fn has_company(&self) -> bool {
         false
+    }
+
+    /// Shares of more bytes than this, in all, are staged. `None` if some shard may not know that.
+    fn stages_beyond(&self) -> Option<usize> {
+        None
     }
 
     /// Names a further try, in the anchor's present term. `None` while the node is no member.
@@ -106,6 +122,11 @@ pub trait TxnWork {
 
     /// Goes on with further locks, each with the reply of its check.
     fn run(&mut self, txn: &TxnTry, granted: Vec<(ShardId, Vec<u8>)>) -> impl Future<Output = WorkVerdict>;
+
+    /// What its steps cost, as the number of bytes that would take as long to write.
+    fn weight(&self) -> usize {
+        0
+    }
 
     /// Whether work that is ready needs no reply but the anchor's. It must have locked no shard whole.
     fn is_foreseen(&self) -> bool {
@@ -217,6 +238,12 @@ impl<H: TxnHost> TxnCoordinator<H> {
     /// Runs work to its end.
     pub async fn run(&mut self, work: &mut impl TxnWork) -> TxnEnd {
         let mut pause = FIRST_PAUSE_US;
+        let weight = work.weight();
+        let is_bulk = weight >= BULK_WEIGHT;
+        if is_bulk {
+            self.patience_ms = BULK_PATIENCE_MS + (weight / WEIGHT_PER_MS) as Millis;
+            self.deadline += self.patience_ms;
+        }
         loop {
             let (anchor, wanted) = work.plan(self.busy);
             let Some(txn) = self.host.new_try(anchor, self.patience_ms.try_into().unwrap_or(u32::MAX)) else {
@@ -226,6 +253,9 @@ impl<H: TxnHost> TxnCoordinator<H> {
             let end = self.attempt(&txn, wanted, work).await;
             let release = TxnStep::Release(ShardShare::Nothing).to_bytes(&txn);
             self.host.tell(std::mem::take(&mut self.locked).into_iter().map(|it| (it, release.clone())).collect());
+            if matches!(end, Err(TryEnd::Fenced)) && is_bulk && self.effort.retries < FENCED_BULK_TRIES {
+                self.deadline += self.host.now() - began;
+            }
             match end {
                 Ok(end) | Err(TryEnd::Over(end)) => return end,
                 Err(_) if self.is_late() => return TxnEnd::Late,
@@ -282,6 +312,7 @@ impl<H: TxnHost> TxnCoordinator<H> {
                 WorkVerdict::Over => return Ok(TxnEnd::Over),
             }
         };
+        let is_staged = self.stage(txn, &mut shares).await?;
         let own = match shares.get(&txn.anchor) {
             Some(ShardShare::Clear) => ShardShare::Clear,
             _ => shares.remove(&txn.anchor).unwrap_or_default(),
@@ -289,12 +320,14 @@ impl<H: TxnHost> TxnCoordinator<H> {
         shares.retain(|_, share| *share != ShardShare::Nothing);
         let mut outcome = Vec::new();
         shares.iter().for_each(|(shard, share)| share.write_for(*shard, &mut outcome));
-        let reply = self.commit(txn, TxnStep::Commit { scope, own, shares: &outcome }.to_bytes(txn)).await?;
+        let step = TxnStep::Commit { scope, own, shares: &outcome }.to_bytes(txn);
+        drop(outcome);
+        let reply = self.commit(txn, step).await?;
         self.locked.retain(|shard| *shard != txn.anchor && !shares.contains_key(shard));
         // The keys that were only read are free from now on.
         let release = TxnStep::Release(ShardShare::Nothing).to_bytes(txn);
         self.host.tell(std::mem::take(&mut self.locked).into_iter().map(|it| (it, release.clone())).collect());
-        if work.is_foreseen() && !shares.is_empty() {
+        if work.is_foreseen() && !shares.is_empty() && !is_staged {
             let releases = shares.into_iter().map(|(shard, it)| (shard, TxnStep::Release(it).to_bytes(txn))).collect();
             self.owed = Some(OwedShares { releases, txn: *txn });
             return Ok(TxnEnd::Committed([(txn.anchor, reply)].into()));
@@ -317,7 +350,10 @@ impl<H: TxnHost> TxnCoordinator<H> {
             wanted.into_iter().map(|(shard, it)| (shard, TxnStep::Lock(it).to_bytes(txn))).collect();
         let mut pause = FIRST_PAUSE_US;
         while !steps.is_empty() {
-            let (results, mut end) = (self.host.ask(steps.clone()).await, None);
+            let (mut results, mut left, mut end) = (Vec::new(), steps.iter().cloned(), None);
+            while let Some(wave) = next_wave(&mut left, |(_, step)| step.len()) {
+                results.extend(self.host.ask(wave).await);
+            }
             for ((shard, step), result) in std::mem::take(&mut steps).into_iter().zip(results) {
                 let reply = read(&result);
                 if matches!(reply, Ok(StepReply::Done(_)) | Err(StepError::Unknown)) {
@@ -338,6 +374,38 @@ impl<H: TxnHost> TxnCoordinator<H> {
             }
         }
         Ok(())
+    }
+
+    /// Gives the locked shards their shares if those are too long for the `Commit`. Returns whether they are.
+    async fn stage(
+        &mut self,
+        txn: &TxnTry,
+        shares: &mut BTreeMap<ShardId, ShardShare<'static>>,
+    ) -> Result<bool, TryEnd> {
+        let bytes = || shares.values().map(ShardShare::request_bytes).sum::<usize>();
+        let Some(most) = self.host.stages_beyond().filter(|most| bytes() > *most) else { return Ok(false) };
+        let mut staged = Vec::new();
+        for (shard, share) in shares.iter_mut().filter(|(shard, _)| self.locked.contains(shard)) {
+            if let ShardShare::Run(request) = share {
+                let request = std::mem::take(request);
+                *share = ShardShare::Staged(request.len() as u64);
+                staged.push((*shard, request));
+            }
+        }
+        let mut pieces = staged.iter().flat_map(|(shard, request)| {
+            let pieces = (0..).zip(request.chunks(most.clamp(1, PIECE_BYTES)));
+            pieces.map(|(number, piece)| (*shard, TxnStep::Stage(number, piece).to_bytes(txn)))
+        });
+        while let Some(wave) = next_wave(&mut pieces, |(_, step)| step.len()) {
+            let shards = Vec::from_iter(wave.iter().map(|(shard, _)| *shard));
+            for (shard, result) in shards.into_iter().zip(self.host.ask(wave).await) {
+                match read(&result) {
+                    Ok(StepReply::Done(_)) => {}
+                    reply => return Err(self.after_refusal(txn, shard, reply).err().unwrap_or(TryEnd::Again(None))),
+                }
+            }
+        }
+        Ok(true)
     }
 
     /// Returns the reply of the anchor's share.
@@ -401,6 +469,18 @@ fn read(result: &StepResult) -> Result<StepReply<'_>, StepError> {
     result.as_ref().map_err(|error| *error).and_then(|bytes| StepReply::read(bytes).ok_or(StepError::Unknown))
 }
 
+/// The next items whose steps leave together.
+fn next_wave<T>(items: &mut impl Iterator<Item = T>, bytes_of: impl Fn(&T) -> usize) -> Option<Vec<T>> {
+    let (mut wave, mut bytes) = (Vec::with_capacity(items.size_hint().0), 0);
+    while bytes < WAVE_BYTES
+        && let Some(item) = items.next()
+    {
+        bytes += bytes_of(&item);
+        wave.push(item);
+    }
+    (!wave.is_empty()).then_some(wave)
+}
+
 /// Gives shards their shares of an outcome. If all have theirs, the anchor forgets it.
 async fn release_all(
     host: &mut impl TxnHost,
@@ -419,14 +499,17 @@ async fn release_all(
         if shares.is_empty() || !have_all {
             continue;
         }
-        let (shards, steps): (Vec<_>, _) =
-            shares.into_iter().map(|(shard, it)| (shard, (shard, TxnStep::Release(it).to_bytes(txn)))).unzip();
-        for (shard, result) in shards.into_iter().zip(host.ask(steps).await) {
-            match read(&result) {
-                Ok(StepReply::Done(reply)) => _ = replies.insert(shard, reply.to_vec()),
-                Ok(StepReply::Absent) => {}
-                Ok(StepReply::TooLarge) => too_large = Some(shard),
-                _ => have_all = false,
+        let mut left = shares.into_iter();
+        while let Some(wave) = next_wave(&mut left, |(_, share)| share.request_bytes()) {
+            let (shards, steps): (Vec<_>, _) =
+                wave.into_iter().map(|(shard, it)| (shard, (shard, TxnStep::Release(it).to_bytes(txn)))).unzip();
+            for (shard, result) in shards.into_iter().zip(host.ask(steps).await) {
+                match read(&result) {
+                    Ok(StepReply::Done(reply)) => _ = replies.insert(shard, reply.to_vec()),
+                    Ok(StepReply::Absent) => {}
+                    Ok(StepReply::TooLarge) => too_large = Some(shard),
+                    _ => have_all = false,
+                }
             }
         }
     }

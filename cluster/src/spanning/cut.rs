@@ -5,7 +5,7 @@
 //!
 //! | if the ends include | they also include |
 //! |---|---|
-//! | a commit | all its locks |
+//! | a commit | all its locks, and its staged shares |
 //! | the release of a committed try | its commit |
 //! | the end of an outcome | all its releases |
 //!
@@ -24,6 +24,7 @@ use gridkv_engine::hlc::Version;
 use gridkv_engine::journal::JournalChange;
 use gridkv_engine::ledger::is_ledger;
 
+use super::staging::{self, PieceField};
 use super::step::{HOLDER, ShardShare, TryField, TxnTry};
 use super::table::OUTCOME;
 
@@ -34,6 +35,8 @@ pub const WINDOW_MS: Millis = 10_000;
 enum LedgerEdit {
     Put(TryField, Vec<u8>),
     Remove(TryField),
+    /// A piece of a staged share. It ends with the lock of its try.
+    Stage(PieceField, Vec<u8>),
     Clear,
 }
 
@@ -55,6 +58,8 @@ pub struct LedgerTrail {
     /// The fields of tries after that turn, and those that have gone shortly before.
     open: BTreeMap<TryField, Vec<u8>>,
     ended: BTreeSet<TryField>,
+    /// The pieces of the open tries.
+    pieces: BTreeMap<PieceField, Vec<u8>>,
     /// The edits of the present turn, and those of the turns shortly after the moment.
     pending: Vec<LedgerEdit>,
     later: VecDeque<(u64, Vec<LedgerEdit>)>,
@@ -69,7 +74,10 @@ impl LedgerTrail {
             (_, Some(CollectionChange { key, kind, base, edits, .. })) if is_ledger(key) => {
                 self.pending.extend((base == Version::ZERO).then_some(LedgerEdit::Clear));
                 self.pending.extend(CollectionEdit::all(kind, edits).filter_map(|edit| match edit {
-                    CollectionEdit::Put(it) => Some(LedgerEdit::Put(field(it.name)?, it.value.to_vec())),
+                    CollectionEdit::Put(it) => Some(match staging::as_piece(it.name) {
+                        Some(piece) => LedgerEdit::Stage(piece, it.value.to_vec()),
+                        None => LedgerEdit::Put(field(it.name)?, it.value.to_vec()),
+                    }),
                     CollectionEdit::Remove(name) => field(name).map(LedgerEdit::Remove),
                     _ => None,
                 }));
@@ -108,8 +116,15 @@ impl LedgerTrail {
                     self.ended.remove(&field);
                     self.open.insert(field, value);
                 }
-                LedgerEdit::Remove(field) => self.ended.extend(self.open.remove(&field).map(|_| field)),
-                LedgerEdit::Clear => self.ended.extend(std::mem::take(&mut self.open).into_keys()),
+                LedgerEdit::Remove(field) => {
+                    self.ended.extend(self.open.remove(&field).map(|_| field));
+                    self.pieces.retain(|piece, _| staging::holder_of(piece) != field);
+                }
+                LedgerEdit::Stage(field, piece) => _ = self.pieces.insert(field, piece),
+                LedgerEdit::Clear => {
+                    self.ended.extend(std::mem::take(&mut self.open).into_keys());
+                    self.pieces.clear();
+                }
             }
         }
     }
@@ -128,7 +143,10 @@ impl LedgerTrail {
         let is_released = |field: TryField, shard: ShardId| {
             all.get(shard.index()).is_some_and(|other| other.ended.contains(&with_kind(HOLDER, field)))
         };
+        let is_committed =
+            |field: TryField| all.iter().any(|it| it.open.contains_key(&field) || it.ended.contains(&field));
         let is_needed = |edit: &LedgerEdit| match edit {
+            LedgerEdit::Stage(piece, _) => is_committed(with_kind(OUTCOME, staging::holder_of(piece))),
             LedgerEdit::Put(field @ [HOLDER, ..], holder) => is_lock_needed(*field, holder),
             LedgerEdit::Put(field, outcome) => shares_in(outcome).iter().any(|(shard, _)| is_released(*field, *shard)),
             LedgerEdit::Remove(_) | LedgerEdit::Clear => false,
@@ -170,11 +188,13 @@ pub fn settle(all: &mut [LedgerTrail]) -> Vec<OpenShare> {
     let outcomes = all.iter().flat_map(|anchor| &anchor.open).filter(|(field, _)| field[0] == OUTCOME);
     let shares = outcomes.flat_map(|(field, outcome)| shares_in(outcome).into_iter().map(move |it| (*field, it)));
     let open = |(field, (shard, share)): (TryField, (ShardId, ShardShare<'_>))| {
-        let mut holder = &all.get(shard.index())?.open.get(&with_kind(HOLDER, field))?[..];
+        let (trail, field) = (all.get(shard.index())?, with_kind(HOLDER, field));
+        let mut holder = &trail.open.get(&field)?[..];
         let locked_at = TxnTry::take(&mut holder).and_then(|_| take_u64(&mut holder))?;
         let request = match share {
             ShardShare::Nothing => return None,
             ShardShare::Run(request) => Some(request.into_owned()),
+            ShardShare::Staged(length) => Some(staging::joined(&field, length, |it| Some(&trail.pieces.get(it)?[..]))?),
             ShardShare::Clear => None,
         };
         Some(OpenShare { shard, request, locked_at })
@@ -199,21 +219,23 @@ mod tests {
     };
 
     /// The anchor commits at 120 and forgets at 140; the others lock at 110 and release at 130, by true time.
+    /// The last shard gets its share in two pieces, at 112 and 115.
     fn trails(skews: [Millis; 3], moment: Millis) -> Vec<LedgerTrail> {
         let (lock, outcome) = (with_kind(HOLDER, [1; 17]), with_kind(OUTCOME, [1; 17]));
         let (mut holder, mut shares) = (Vec::new(), Vec::new());
         TRY.write(&mut holder);
-        [1, 2]
-            .into_iter()
-            .for_each(|shard| ShardShare::Run(b"share"[..].into()).write_for(ShardId(shard), &mut shares));
+        ShardShare::Run(b"share"[..].into()).write_for(ShardId(1), &mut shares);
+        ShardShare::Staged(5).write_for(ShardId(2), &mut shares);
         let trail = |(shard, skew): (usize, Millis)| {
             let (field, value, time) = if shard == 0 { (outcome, &shares[..], 120) } else { (lock, &[0; 8][..], 110) };
             let mut trail = LedgerTrail::default();
-            for (turn, edit) in
-                (0..).zip([LedgerEdit::Put(field, [&holder, value].concat()), LedgerEdit::Remove(field)])
-            {
+            let piece = |number, bytes: &[u8]| LedgerEdit::Stage(staging::piece_field(&lock, number), bytes.to_vec());
+            let mut edits = vec![(0, LedgerEdit::Put(field, [&holder, value].concat()))];
+            edits.extend([(2, piece(0, b"sha")), (5, piece(1, b"re"))].into_iter().filter(|_| shard == 2));
+            edits.push((20, LedgerEdit::Remove(field)));
+            for (turn, edit) in edits {
                 trail.pending.push(edit);
-                trail.on_turn(turn, time + 20 * turn + skew, moment);
+                trail.on_turn(turn, time + turn + skew, moment);
             }
             trail
         };
@@ -228,10 +250,11 @@ mod tests {
         {
             let mut all = trails(skews, moment);
             let shares = settle(&mut all);
+            assert!(shares.iter().all(|share| share.request.as_deref() == Some(b"share")));
             let is_committed = all[0].last_turn.is_some();
             for shard in [1, 2] {
                 let runs = shares.iter().filter(|share| share.shard.index() == shard).count();
-                let times = runs + usize::from(all[shard].last_turn == Some(1));
+                let times = runs + usize::from(all[shard].last_turn == Some(20));
                 assert_eq!(times, usize::from(is_committed), "{skews:?} {moment} {shard}");
                 kinds.insert((is_committed, runs));
             }

@@ -18,6 +18,7 @@
 //! |---|---|
 //! | [`step`] | nothing: the steps, their replies, and the bytes of both |
 //! | `table` | what a step does at a primary; who must wait; which transactions are overdue |
+//! | `staging` | how a share that is too long for the `Commit` waits in its own shard |
 //! | `replies` | which replies a primary keeps for a coordinator that is late |
 //! | [`coordinator`] | in which order steps are sent, and when a try is given up; how anyone finishes a transaction |
 //! | [`reading`] | when reads need no lock |
@@ -37,6 +38,7 @@ pub mod cut;
 pub mod moving;
 pub mod reading;
 mod replies;
+mod staging;
 pub mod step;
 mod table;
 #[cfg(test)]
@@ -45,4 +47,4 @@ pub mod tickets;
 pub mod walks;
 
 pub use table::OverdueTxn;
-pub(crate) use table::{LockTables, StepEffect, StepPlace, drop_lock, drop_locks, locked_by};
+pub(crate) use table::{LockTables, StepEffect, StepPlace, drop_lock, drop_locks, has_bulk_lock, locked_by};

@@ -4,6 +4,7 @@
 //!   step     MARK │ u8 kind │ try │ by kind:  Lock     scope
 //!                                             Commit   scope │ own share │ shares
 //!                                             Release  share
+//!                                             Stage    u32 number │ a piece
 //!                                             Resolve  u16 shard, if only its share is wanted
 //!   try      u64 coordinator, number, age, term, layout │ u32 patience │ u16 life, anchor
 //!   scope    u8 is whole │ field: check │ u32 count │ a field for each key
@@ -26,6 +27,8 @@ const MARK: [u8; 8] = [254; 8];
 
 /// For how long primaries wait for a coordinator whose work is short. A failover of a frozen node takes less.
 pub const PATIENCE_MS: Millis = 800;
+/// A try that asks for so much patience [is bulk](TxnTry::is_bulk).
+pub const BULK_PATIENCE_MS: Millis = 10_000;
 
 /// The name of a try's field in a ledger: a kind, and the name of the try.
 pub(super) type TryField = [u8; 17];
@@ -67,6 +70,11 @@ impl TxnTry {
     /// It is the same in all tries.
     pub fn seniority(&self) -> Seniority {
         Seniority(self.age, self.coordinator)
+    }
+
+    /// Whether its work is so large that its steps, and the requests that they hold up, may outlast a timeout.
+    pub fn is_bulk(&self) -> bool {
+        Millis::from(self.patience_ms) >= BULK_PATIENCE_MS
     }
 
     /// The try as one names it who finishes it in the place of its coordinator: without patience.
@@ -133,14 +141,31 @@ pub enum ShardShare<'a> {
     Run(Cow<'a, [u8]>),
     /// It is emptied, with its ledger. So the transaction must have locked all shards whole.
     Clear,
+    /// From version 11 on: as `Run`, with the request of this length that the shard has got by [`TxnStep::Stage`].
+    Staged(u64),
 }
 
 impl<'a> ShardShare<'a> {
+    /// The length of its request.
+    pub fn request_bytes(&self) -> usize {
+        match self {
+            ShardShare::Nothing | ShardShare::Clear => 0,
+            ShardShare::Run(request) => request.len(),
+            ShardShare::Staged(length) => *length as usize,
+        }
+    }
+
+    /// Whether it runs a request of the driver.
+    pub fn runs(&self) -> bool {
+        matches!(self, ShardShare::Run(_) | ShardShare::Staged(_))
+    }
+
     fn write(&self, to: &mut Vec<u8>) {
         let (kind, bytes) = match self {
             ShardShare::Nothing => (0, &[][..]),
             ShardShare::Run(bytes) => (1, &bytes[..]),
             ShardShare::Clear => (2, &[][..]),
+            ShardShare::Staged(length) => (3, &length.to_le_bytes()[..]),
         };
         to.push(kind);
         push_field(to, bytes);
@@ -151,6 +176,7 @@ impl<'a> ShardShare<'a> {
             (0, _) => ShardShare::Nothing,
             (1, bytes) => ShardShare::Run(bytes.into()),
             (2, _) => ShardShare::Clear,
+            (3, mut length) => ShardShare::Staged(take_u64(&mut length)?),
             _ => return None,
         })
     }
@@ -192,6 +218,8 @@ pub enum TxnStep<'a> {
     Resolve(Option<ShardId>),
     /// At the anchor: drops the outcome.
     Forget,
+    /// From version 11 on: if the try has a lock here, keeps the piece of its share that has this number.
+    Stage(u32, &'a [u8]),
 }
 
 impl<'a> TxnStep<'a> {
@@ -204,9 +232,14 @@ impl<'a> TxnStep<'a> {
     /// The try of a `Release` that runs a share.
     pub fn try_of_share(request: &[u8]) -> Option<TxnTry> {
         match request.get(MARK.len()).filter(|kind| **kind == 3).and_then(|_| TxnStep::read(request))? {
-            (txn, TxnStep::Release(ShardShare::Run(_))) => Some(txn),
+            (txn, TxnStep::Release(share)) if share.runs() => Some(txn),
             _ => None,
         }
+    }
+
+    /// The try of any step.
+    pub(crate) fn try_of(request: &[u8]) -> Option<TxnTry> {
+        TxnTry::take(&mut request.strip_prefix(&MARK)?.get(1..)?)
     }
 
     /// The keys that a step names.
@@ -246,6 +279,11 @@ impl<'a> TxnStep<'a> {
                 bytes.extend(only.iter().flat_map(|shard| shard.0.to_le_bytes()));
             }
             TxnStep::Forget => head(5),
+            TxnStep::Stage(number, piece) => {
+                head(6);
+                bytes.extend(number.to_le_bytes());
+                bytes.extend_from_slice(piece);
+            }
         }
         bytes
     }
@@ -260,6 +298,7 @@ impl<'a> TxnStep<'a> {
             3 => TxnStep::Release(ShardShare::take(from)?),
             4 => TxnStep::Resolve(take_u16(from).map(ShardId)),
             5 => TxnStep::Forget,
+            6 => TxnStep::Stage(take_u32(from)?, from),
             _ => return None,
         };
         Some((txn, step))

@@ -6,6 +6,7 @@
 //!   'k' hash, or 's'    the try that holds this lock
 //!   't' name of a try   the try │ the time of its first lock │ the hashes of its keys
 //!   'o' name of a try   the try │ the shares of the others: it is committed
+//!   'p' …               the pieces of a long share (`staging`)
 //! ```
 //!
 //! The rest lasts for one term. That is enough for a *fence*, because a try commits in only one term of its anchor.
@@ -25,6 +26,7 @@ use gridkv_engine::ledger::{SHARD_LOCK, key_lock};
 use gridkv_engine::store::Store;
 
 use super::replies::KeptReplies;
+use super::staging;
 use super::step::{HOLDER, LockScope, PASSED, Seniority, ShardShare, StepReply, TryField, TxnStep, TxnTry};
 use super::walks::WaitingWalks;
 use crate::health::{STUCK_LOCK_MS, StuckLock};
@@ -43,6 +45,9 @@ const MOST_FENCES: usize = 1 << 16;
 const AGAIN_MS: Millis = 250;
 /// No coordinator gets more patience.
 const MOST_PATIENCE_MS: Millis = 130_000;
+/// A ledger with more fields is not searched for tries at each tick, but after so long.
+const FEW_FIELDS: usize = 256;
+const BETWEEN_SEARCHES_MS: Millis = 1000;
 
 /// A key; `None` stands for all.
 type ClaimedKey = Option<KeyHash>;
@@ -125,6 +130,8 @@ struct LockTable {
     /// The claims of plain requests; false until the present turn has renewed one.
     awaited: BTreeMap<ClaimedKey, bool>,
     seen: BTreeMap<TryField, SeenTry>,
+    /// When a long ledger is searched next.
+    search_at: Millis,
 }
 
 /// Those of a core's shards. A shard has none until its first transaction.
@@ -140,6 +147,8 @@ pub(crate) struct LockTables {
     pub(crate) flushing: BTreeSet<ShardId>,
     /// Until then no transaction gets its first lock in a shard.
     pub(crate) paused_until: Millis,
+    /// Until then no request of this core is late, because a [bulk](TxnTry::is_bulk) transaction has held it up.
+    pub(crate) bulk_until: Millis,
 }
 
 impl LockTables {
@@ -210,6 +219,7 @@ impl LockTables {
                     .map_or_else(|refusal| refusal, |_| commit(place, txn, own, shares))
             }
             TxnStep::Release(share) => release(place, txn, share),
+            TxnStep::Stage(number, piece) => stage(place, txn, *number, piece).into(),
             TxnStep::Resolve(only) => table.resolve(place, txn, *only),
             TxnStep::Forget => {
                 if place.store.entries().has_ledger(place.shard) {
@@ -228,6 +238,12 @@ impl LockTables {
         };
         self.walks.expire(shard, now);
         let (table, mut due) = (self.of(shard, term), Vec::new());
+        if ledger.len() > FEW_FIELDS {
+            if now < table.search_at {
+                return;
+            }
+            table.search_at = now + BETWEEN_SEARCHES_MS;
+        }
         let before = std::mem::take(&mut table.seen);
         for (kind, txn) in
             [HOLDER, OUTCOME].into_iter().flat_map(|kind| tries_of(ledger, kind).map(move |it| (kind, it)))
@@ -407,6 +423,25 @@ fn lock(place: &mut StepPlace<'_>, txn: &TxnTry, scope: &LockScope<'_>) -> bool 
     })
 }
 
+fn stage(place: &mut StepPlace<'_>, txn: &TxnTry, number: u32, piece: &[u8]) -> StepReply<'static> {
+    let (StepPlace { store, shard, now, .. }, holder) = (place, &field_of(HOLDER, txn));
+    if !store.ledger(*shard).is_some_and(|ledger| staging::is_next(ledger, holder, number)) {
+        // Its primary has lost its patience.
+        return StepReply::Fenced;
+    }
+    match store.edit_ledger(*shard, now.wall, |ledger| staging::put(ledger, holder, number, piece)) {
+        true => StepReply::Done(&[]),
+        false => StepReply::NotNow,
+    }
+}
+
+/// Whether a bulk transaction of a living node has locks in a shard. Its fields are many, so a few are asked.
+pub(crate) fn has_bulk_lock(store: &mut Store, shard: ShardId, view: &View) -> bool {
+    let fields = store.ledger(shard).into_iter().flat_map(|ledger| ledger.iter().take(FEW_FIELDS));
+    let mut tries = fields.filter(|field| matches!(field.name.first(), Some(&(b'k' | HOLDER)))).filter_map(try_in);
+    tries.any(|txn| txn.is_bulk() && (txn.life == view.me || view.is_alive(txn.life)))
+}
+
 /// The keys that a try has locked, if the store shows that.
 pub(crate) fn locked_by(store: &mut Store, shard: ShardId, txn: &TxnTry) -> Option<Vec<KeyHash>> {
     let mut held = store.ledger(shard)?.get(&field_of(HOLDER, txn))?.value;
@@ -414,7 +449,7 @@ pub(crate) fn locked_by(store: &mut Store, shard: ShardId, txn: &TxnTry) -> Opti
     Some(std::iter::from_fn(|| take_u64(&mut held)).map(KeyHash).collect())
 }
 
-/// Drops the locks of a try. Returns the time of the first, if it had any.
+/// Drops the locks of a try, and its staged share. Returns the time of the first, if it had any.
 pub(crate) fn drop_lock(store: &mut Store, shard: ShardId, txn: &TxnTry, wall: Millis) -> Option<Millis> {
     let field = field_of(HOLDER, txn);
     let held = store.ledger(shard)?.get(&field)?.value.to_vec();
@@ -425,6 +460,7 @@ pub(crate) fn drop_lock(store: &mut Store, shard: ShardId, txn: &TxnTry, wall: M
         if ledger.view().get(SHARD_LOCK).and_then(try_in).is_some_and(|holder| is_same(&holder, txn)) {
             ledger.remove(SHARD_LOCK);
         }
+        staging::remove_all(ledger, &field);
         ledger.remove(&field);
     });
     locked_at
@@ -434,6 +470,14 @@ pub(crate) fn drop_lock(store: &mut Store, shard: ShardId, txn: &TxnTry, wall: M
 pub(crate) fn drop_locks(store: &mut Store, shard: ShardId, wall: Millis) {
     let holders: Vec<_> = store.ledger(shard).into_iter().flat_map(|ledger| tries_of(ledger, HOLDER)).collect();
     holders.iter().for_each(|txn| _ = drop_lock(store, shard, txn, wall));
+}
+
+/// The share with its request, if that is staged here. Call it before the lock is dropped.
+fn unstaged(place: &mut StepPlace<'_>, txn: &TxnTry, share: &ShardShare<'_>) -> Option<ShardShare<'static>> {
+    let ShardShare::Staged(length) = share else { return None };
+    let ledger = place.store.ledger(place.shard)?;
+    let request = staging::joined(&field_of(HOLDER, txn), *length, |field| Some(ledger.get(field)?.value))?;
+    Some(ShardShare::Run(request.into()))
 }
 
 /// Runs a share at the time of its lock, so that no key has expired since the work has seen it.
@@ -446,6 +490,11 @@ fn run_share(place: &mut StepPlace<'_>, share: &ShardShare<'_>, locked_at: Optio
 }
 
 fn commit(place: &mut StepPlace<'_>, txn: &TxnTry, own: &ShardShare<'_>, shares: &[u8]) -> StepEffect {
+    let staged = unstaged(place, txn, own);
+    let own = staged.as_ref().unwrap_or(own);
+    if matches!(own, ShardShare::Staged(_)) {
+        return StepReply::Fenced.into();
+    }
     if !shares.is_empty() {
         let mut outcome = Vec::with_capacity(size_of::<TxnTry>() + shares.len());
         txn.write(&mut outcome);
@@ -470,8 +519,9 @@ fn release(place: &mut StepPlace<'_>, txn: &TxnTry, share: &ShardShare<'_>) -> S
             false => StepReply::Absent.into(),
         };
     }
+    let staged = unstaged(place, txn, share);
     match drop_lock(place.store, place.shard, txn, place.now.wall) {
         None if !place.planted.has(Bug::ReleaseAnyLock) => StepReply::Absent.into(),
-        locked_at => run_share(place, share, locked_at),
+        locked_at => run_share(place, staged.as_ref().unwrap_or(share), locked_at),
     }
 }

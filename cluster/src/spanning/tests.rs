@@ -100,6 +100,32 @@ fn a_key_has_one_holder_and_its_share_runs_once() {
 }
 
 #[test]
+fn a_staged_share_runs_once_and_only_whole_and_ends_with_its_lock() {
+    let mut primary = LonePrimary::new();
+    let txn = primary.txn(1);
+    let stage = |primary: &mut LonePrimary| {
+        primary.says(&txn, TxnStep::Stage(0, b"sha"), StepReply::Fenced);
+        primary.says(&txn, TxnStep::Lock(keys("a")), DONE);
+        primary.says(&txn, TxnStep::Stage(1, b"re"), StepReply::Fenced);
+        primary.says(&txn, TxnStep::Stage(0, b"sha"), DONE);
+        primary.says(&txn, TxnStep::Stage(1, b"re"), DONE);
+    };
+    let commit = |length| TxnStep::Commit { scope: keys(""), own: ShardShare::Staged(length), shares: &[] };
+    for (end, runs) in [
+        (TxnStep::Release(ShardShare::Nothing), 0),
+        (TxnStep::Release(ShardShare::Staged(6)), 0),
+        (TxnStep::Release(ShardShare::Staged(5)), 1),
+        (commit(5), 2),
+    ] {
+        stage(&mut primary);
+        primary.says(&txn, commit(6), StepReply::Fenced);
+        primary.says(&txn, end, DONE);
+        primary.says(&txn, TxnStep::Release(ShardShare::Staged(5)), StepReply::Absent);
+        assert!(primary.runs == runs && primary.store.ledger(primary.shard).is_none());
+    }
+}
+
+#[test]
 fn a_freed_key_goes_to_the_most_senior_that_has_asked_and_to_a_plain_request_before_all() {
     let mut primary = LonePrimary::new();
     let [senior, holder, junior] = [1, 2, 3].map(|age| primary.txn(age));
@@ -315,8 +341,13 @@ fn steps_replies_and_the_ledger_have_their_recorded_bytes() {
         Resolve(Some(ShardId(8))),
         Forget,
     ];
-    assert_each_variant!(steps.clone(), Lock(_), Commit { .. }, Release(_), Resolve(_), Forget);
-    steps.iter().for_each(|step| assert_eq!(TxnStep::read(&step.to_bytes(&txn)), Some((txn, step.clone()))));
+    let staged = [Stage(8, b"piece"), Release(ShardShare::Staged(9))];
+    let all = [&steps[..], &staged].concat();
+    assert_each_variant!(all.clone(), Lock(_), Commit { .. }, Release(_), Resolve(_), Forget, Stage(..));
+    let piece = super::staging::piece_field(&[b't'; 17], 8).to_vec();
+    let later = Vec::from_iter(staged.iter().map(|step| step.to_bytes(&txn)).chain([piece]));
+    assert_recorded("transactions-11.txt", &later, |bytes, to| to.extend(bytes));
+    all.iter().for_each(|step| assert_eq!(TxnStep::read(&step.to_bytes(&txn)), Some((txn, step.clone()))));
     let replies =
         [Done(b"reply"), Busy(txn.seniority()), Refused(b"why"), Fenced, Absent, NotNow, NoRoom, TooLarge, Moved];
     assert_each_variant!(replies, Done(_), Busy(_), Refused(_), Fenced, Absent, NotNow, NoRoom, TooLarge, Moved);

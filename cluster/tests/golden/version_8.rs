@@ -86,6 +86,8 @@ fn the_shares_of_an_outcome_and_the_special_layouts_of_a_try_keep_their_meaning(
     let outcome = [&[3, 0, 0, 0, 0, 0, 0][..], &[4, 0, 1, 3, 0, 0, 0], b"run", &[5, 0, 2, 0, 0, 0, 0]].concat();
     let shares = [(ShardId(3), Nothing), (ShardId(4), Run(b"run".into())), (ShardId(5), Clear)];
     assert_eq!(ShardShare::read_all(&outcome).unwrap(), shares);
-    assert_each_variant!(shares, (_, Nothing), (_, Run(_)), (_, Clear));
+    let staged = ShardShare::read_all(&[6, 0, 3, 8, 0, 0, 0, 7, 0, 0, 0, 0, 0, 0, 0]).unwrap();
+    assert_eq!(staged, [(ShardId(6), Staged(7))], "version 11 adds it");
+    assert_each_variant!(shares.into_iter().chain(staged), (_, Nothing), (_, Run(_)), (_, Clear), (_, Staged(_)));
     assert_eq!([TxnTry::CHANGES_LAYOUT, TxnTry::ANY_LAYOUT], [u64::MAX, u64::MAX - 1]);
 }

@@ -45,8 +45,8 @@ fn draw(client: &mut Client, id: u64) -> (usize, Request) {
     let all = |name: &str| Request::single(id, format!("{name} {}", keys.join(" ")));
     let scenario = &client.stage.scenario;
     let request = match client.chance.below(16) {
-        // Without this setting, a flush may run in parts.
-        0 if scenario.sets("refuse-parts") && client.chance.one_in(4) => Request::single(id, "FLUSHDB"),
+        // With this setting, a flush may run in parts.
+        0 if !scenario.sets("refuse-parts") && client.chance.one_in(4) => Request::single(id, "FLUSHDB"),
         // In a cluster, each key ends by the clock of its own primary.
         1 | 2 if !scenario.is_cluster() => client.atomically(id, each("SET", &format!(" {id} PX 1"))),
         3 => client.atomically(id, each("SET", &format!(" {id}"))),

@@ -35,7 +35,9 @@ pub use again::{PausedCommands, StartObstacle};
 pub use gather::{CallEnd, Gathering, PART_WRITTEN, PartedCall, RemoteAnswer};
 pub use keys::numbered;
 pub use placement::{CoreId, KeyPlacement, KeysByOwner, PresentRules, shards_of};
-pub use plan::{MOST_SPANNING_BYTES, MOST_SPANNING_KEYS, NOT_IN_PARTS, RequestPlan, ShardSharing, TransactionPlan};
+pub use plan::{
+    MOST_DIRECT_BYTES, MOST_SPANNING_BYTES, MOST_SPANNING_KEYS, PartsCause, RequestPlan, ShardSharing, TransactionPlan,
+};
 pub use rights::{AccessRefusal, CommandDenial, RefusalContext, RefusalKind, SessionUser};
 pub use split::{CommandPart, PartIndex, SplitCommand};
 

@@ -7,8 +7,8 @@
 //! | any | coordinated | coordinated if it [spans](KeyPlacement::spans); else refused, or in parts |
 //!
 //! Scripts are always coordinated, and so are transactions with messages, commands for all shards, or patterns of SORT.
-//! A transaction in parts runs its commands in order, each on its own. That is enough for client libraries that wrap
-//! their pipelines in MULTI.
+//! A transaction in parts runs its commands in order, each on its own. The session refuses it instead, unless the
+//! settings allow parts.
 
 use gridkv_engine::command::{AtomicRole, CommandRefusal, Flags, Merge, Property, Route, Spec, blocking};
 use gridkv_engine::hash::KeyHash;
@@ -17,14 +17,45 @@ use gridkv_engine::together;
 use super::packed::{QueuedCommand, Watched};
 use super::placement::KeyPlacement;
 
-/// Most keys of a transaction over several shards of a cluster, and most bytes of its commands or its changes.
-pub const MOST_SPANNING_KEYS: usize = 65_535;
-/// See [`MOST_SPANNING_KEYS`]. With their heads they fit into one message.
-pub const MOST_SPANNING_BYTES: usize = 48 << 20;
+/// Most keys of a transaction over several shards of a cluster.
+pub const MOST_SPANNING_KEYS: usize = 1 << 20;
+/// Most bytes of its commands or its changes.
+pub const MOST_SPANNING_BYTES: usize = 320 << 20;
+/// A longer request does not fit into a message to its shard, so it is coordinated like one over several.
+pub const MOST_DIRECT_BYTES: usize = (64 << 20) + (96 << 10);
 
-/// The error for a request that would run in parts, if the node refuses that.
-pub const NOT_IN_PARTS: &str = "ERR this request cannot run as one step, and refuse-parts is set; nothing was done: \
-    send fewer keys or bytes at once, and commands about the node apart";
+/// Why a request cannot run as one step.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PartsCause {
+    /// It exceeds [`MOST_SPANNING_KEYS`] or [`MOST_SPANNING_BYTES`].
+    Size,
+    /// It has this command, which no step can wait for.
+    Command(&'static str),
+    /// Its keys are in several shards, or it needs all, and the cluster does not [span](KeyPlacement::spans).
+    Shards,
+}
+
+impl PartsCause {
+    /// The error for the client, if the node refuses parts.
+    #[cold]
+    pub fn refusal(self) -> String {
+        match self {
+            PartsCause::Size => format!(
+                "ERR one step of a cluster may have {MOST_SPANNING_KEYS} keys and {} MiB; nothing was done: send \
+                 fewer keys or bytes at once",
+                MOST_SPANNING_BYTES >> 20
+            ),
+            PartsCause::Command(name) => format!(
+                "ERR '{}' cannot run in one step with a transaction; nothing was done: send it outside MULTI",
+                name.replace('|', " ")
+            ),
+            PartsCause::Shards => "ERR this cluster runs a transaction only within one shard, because it follows a \
+                server, has a custom backend or lacks cluster version 8; nothing was done: send the commands outside \
+                MULTI, or give their keys one hash tag"
+                .into(),
+        }
+    }
+}
 
 /// Whether other nodes hold copies of this node's shards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,9 +96,22 @@ pub enum TransactionPlan {
     Coordinated,
     /// Each command by itself.
     InParts {
-        /// Whether other clients can notice that.
-        has_keys: bool,
+        /// `None` if no other client can notice that.
+        cause: Option<PartsCause>,
     },
+}
+
+/// Whether another client could notice that these commands run one by one. It cannot if none uses keys, and only one is
+/// an order to the node. A Sentinel follows its order with `CLIENT KILL`, which therefore does not count.
+fn are_parts_noticed(queue: &[QueuedCommand]) -> bool {
+    let uses_keys = |spec: &Spec| match spec.atomic_role() {
+        AtomicRole::Keyed | AtomicRole::AllShards | AtomicRole::Script => true,
+        AtomicRole::Session | AtomicRole::Deferred => false,
+        AtomicRole::Apart => matches!(spec.name, "delprefix" | "cluster|countkeysinslot" | "cluster|getkeysinslot"),
+    };
+    let is_order = |spec: &&Spec| spec.atomic_role() == AtomicRole::Apart && spec.name != "client|kill";
+    let specs = || queue.iter().map(|step| step.spec);
+    specs().any(uses_keys) || specs().filter(is_order).count() > 1
 }
 
 impl KeyPlacement {
@@ -111,10 +155,8 @@ impl KeyPlacement {
             return Err(CommandRefusal::arity(spec).to_string());
         }
         let (route, is_alone) = (spec.route_of(args), sharing == ShardSharing::Alone);
-        let is_within_limits = || {
-            let bytes: usize = args.iter().map(|arg| 4 + arg.len()).sum();
-            spec.keys(args).count() <= MOST_SPANNING_KEYS && bytes < MOST_SPANNING_BYTES - 64
-        };
+        let bytes = || args.iter().map(|arg| 4 + arg.len()).sum::<usize>();
+        let is_within_limits = || spec.keys(args).count() <= MOST_SPANNING_KEYS && bytes() < MOST_SPANNING_BYTES - 64;
         let (spans, by_core) = match route {
             Route::Shard => (!is_alone && self.spans(), is_alone),
             _ if self.is_all_atomic(sharing) => (is_within_limits(), false),
@@ -126,6 +168,9 @@ impl KeyPlacement {
             return Ok(RequestPlan::Wait);
         }
         match (apart, route) {
+            (None, Route::Split(_)) if !is_alone && spans && bytes() > MOST_DIRECT_BYTES => {
+                Ok(RequestPlan::Coordinated)
+            }
             (None, _) => Ok(RequestPlan::Owner(first.expect("a command without its keys is not admitted"))),
             (Some(_), _) if spans => Ok(RequestPlan::Coordinated),
             (Some(_), Route::Split(merge)) => Ok(RequestPlan::Split(merge)),
@@ -160,29 +205,35 @@ impl KeyPlacement {
                 AtomicRole::Apart => false,
             };
             (is_coordinated, has_script) = (true, has_script || role == AtomicRole::Script);
-            obstacle = obstacle.or((!fits && may_be_split).then_some(spec.name));
+            obstacle = obstacle.or((!fits && may_be_split).then_some(*spec));
         }
-        let is_too_large = || {
-            let bytes: usize = queue.iter().flat_map(|step| &step.args).map(|arg| 4 + arg.len()).sum();
-            bytes > MOST_SPANNING_BYTES || QueuedCommand::keys(queue, watched).count() > MOST_SPANNING_KEYS
-        };
-        let (may_be_split, in_parts) =
-            (may_be_split && !is_watching, TransactionPlan::InParts { has_keys: first.is_some() || has_script });
+        let bytes = || queue.iter().flat_map(|step| &step.args).map(|arg| 6 + arg.len()).sum::<usize>();
+        let is_too_large =
+            || bytes() > MOST_SPANNING_BYTES || QueuedCommand::keys(queue, watched).count() > MOST_SPANNING_KEYS;
+        let may_be_split = may_be_split && !is_watching;
+        let in_parts = |cause| TransactionPlan::InParts { cause: Some(cause).filter(|_| are_parts_noticed(queue)) };
         match (apart, obstacle) {
-            (None, _) if !is_coordinated => Ok(TransactionPlan::Owner(first)),
-            _ if may_be_split && (apart.is_some() || has_script) && self.together.is_loose() => Ok(in_parts),
+            (None, _) if !is_coordinated && !(spans && bytes() > MOST_DIRECT_BYTES) => {
+                Ok(TransactionPlan::Owner(first))
+            }
+            _ if may_be_split && (apart.is_some() || has_script) && self.together.is_loose() => {
+                Ok(in_parts(PartsCause::Shards))
+            }
             (Some([a, b]), _) if !is_alone && (!spans || is_too_large()) => {
                 let needs_whole = |step: &QueuedCommand| self.needs_whole(step.spec, &step.args);
                 match may_be_split && !queue.iter().any(needs_whole) {
-                    true => Ok(in_parts),
+                    true => Ok(in_parts(if spans { PartsCause::Size } else { PartsCause::Shards })),
                     // It is refused where it would run.
                     false if spans && obstacle.is_none() => Ok(TransactionPlan::Coordinated),
                     false => Err(together::apart(a, b)),
                 }
             }
             (_, None) => Ok(TransactionPlan::Coordinated),
-            (_, Some(_)) if may_be_split => Ok(in_parts),
-            (_, Some(name)) => Err(format!(
+            (_, Some(spec)) if may_be_split && spec.atomic_role() == AtomicRole::Apart => {
+                Ok(in_parts(PartsCause::Command(spec.name)))
+            }
+            (_, Some(_)) if may_be_split => Ok(in_parts(PartsCause::Shards)),
+            (_, Some(Spec { name, .. })) => Err(format!(
                 "ERR '{name}' works on all shards or on the node; a transaction with WATCH cannot have it: send it apart"
             )),
         }

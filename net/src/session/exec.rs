@@ -17,8 +17,7 @@ use crate::budget::{FREE_BYTES, MemoryNeed};
 use crate::mesh::CoreId;
 use crate::request::packed::{Packer, QueuedCommand, USUAL_ARGUMENTS, Watched, WatchedState, discarded};
 use crate::request::{
-    CallEnd, CallRefusal, ClientAccess, NOT_IN_PARTS, PausedCommands, Request, ShardSharing, StartObstacle,
-    TransactionPlan, numbered,
+    CallEnd, CallRefusal, ClientAccess, PausedCommands, Request, ShardSharing, StartObstacle, TransactionPlan, numbered,
 };
 
 /// Most bytes of replies to the session's own commands in a transaction.
@@ -59,7 +58,8 @@ impl Session {
         let Some(multi) = &self.transaction.multi else { return CommandOutcome::Done };
         let bytes = if multi.broken { 0 } else { bytes_of(args) };
         if multi.queue.len() >= most || multi.bytes + bytes > most_bytes {
-            let text = format!("ERR a transaction may queue {most} commands and {most_bytes} bytes; run it in parts");
+            let text =
+                format!("ERR a transaction may queue {most} commands and {most_bytes} bytes; send fewer at once");
             self.refuse(&text, back, out);
             return CommandOutcome::Done;
         }
@@ -203,9 +203,11 @@ impl Session {
             }
             _ if self.barrier.batch.is_some() => Ok(CommandOutcome::Later),
             TransactionPlan::Owner(hash) => self.exec_whole(false, hash, back, out),
-            TransactionPlan::InParts { has_keys: true } if back.refuses_parts() => Err(discarded(NOT_IN_PARTS).into()),
-            TransactionPlan::InParts { has_keys } => {
-                if has_keys {
+            TransactionPlan::InParts { cause: Some(cause) } if back.refuses_parts() => {
+                Err(discarded(&cause.refusal()).into())
+            }
+            TransactionPlan::InParts { cause } => {
+                if cause.is_some() {
                     back.note(SessionNote::TransactionInParts);
                 }
                 let Multi { queue, bytes, .. } = self.end_multi().expect("it is planned");

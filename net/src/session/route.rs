@@ -12,7 +12,7 @@ use crate::budget::MemoryNeed;
 use crate::frame::ReplyStatus;
 use crate::mesh::CoreId;
 use crate::request::{
-    CallEnd, CommandPart, Gathering, NOT_IN_PARTS, PartIndex, RemoteAnswer, Request, RequestPlan, ShardSharing,
+    CallEnd, CommandPart, Gathering, PartIndex, PartsCause, RemoteAnswer, Request, RequestPlan, ShardSharing,
     SplitCommand,
 };
 
@@ -87,7 +87,7 @@ impl Session {
             Ok(RequestPlan::Split(merge)) => {
                 let is_too_large = may_wait && back.placement().is_all_atomic(back.sharing());
                 if is_too_large && back.refuses_parts() {
-                    self.refuse(NOT_IN_PARTS, back, out);
+                    self.refuse(&PartsCause::Size.refusal(), back, out);
                     return CommandOutcome::Done;
                 }
                 let outcome = self.split(call, merge, back, out);

@@ -11,7 +11,7 @@ use std::task::Poll;
 use gridkv_cluster::era::{PieceReplies, push_piece};
 use gridkv_cluster::ids::NodeNo;
 use gridkv_cluster::log::{CopyRead, RequestKind};
-use gridkv_cluster::map::Map;
+use gridkv_cluster::map::{LOG_5_VERSION, Map};
 use gridkv_cluster::planted::{Bug, Planted};
 use gridkv_cluster::quorum::Level;
 use gridkv_cluster::spanning::coordinator::{
@@ -126,6 +126,12 @@ impl TxnHost for TaskHost {
         self.post.borrow().mono_us / 1000
     }
 
+    /// One task in four stages its shares, in a few pieces each.
+    fn stages_beyond(&self) -> Option<usize> {
+        let knows_stages = self.post.borrow().view.as_ref().is_some_and(|(map, _)| map.version >= LOG_5_VERSION);
+        (knows_stages && self.task % 4 == 3 && self.layout != TxnTry::CHANGES_LAYOUT).then_some(16)
+    }
+
     fn new_try(&mut self, anchor: ShardId, patience_ms: u32) -> Option<TxnTry> {
         let post = &mut *self.post.borrow_mut();
         let (map, life) = post.view.as_ref().filter(|(_, life)| *life != NodeNo(0))?;
@@ -145,7 +151,7 @@ impl TxnHost for TaskHost {
     }
 
     async fn ask(&mut self, steps: Vec<(ShardId, Vec<u8>)>) -> Vec<StepResult> {
-        let is_share = |step: &[u8]| matches!(TxnStep::read(step), Some((_, TxnStep::Release(ShardShare::Run(_)))));
+        let is_share = |step: &[u8]| TxnStep::try_of_share(step).is_some();
         let shares = Vec::from_iter(steps.iter().map(|(shard, step)| is_share(step).then_some(*shard)));
         let (results, absent) = (self.request(RequestForm::Step, steps).await, Ok(StepReply::Absent.to_bytes()));
         let unanswered = shares.into_iter().zip(&results).filter_map(|(shard, it)| shard.filter(|_| *it == absent));

@@ -288,7 +288,6 @@ impl ConnectionTable {
         self.budget = state.mesh.budget().clone();
         let passing = if config.max_memory == 0 { config.limits.max_value } else { 0 };
         self.budget.set_limit(config.limits.maxmemory_clients, passing);
-        self.budget.refuse_parts(config.limits.refuse_parts);
     }
 
     /// Whether the budget could become tight by what the ring receives after sockets were paused, or the core has

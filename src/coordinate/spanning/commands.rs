@@ -35,16 +35,21 @@ use gridkv_net::request::{CallEnd, Gathering, MOST_SPANNING_KEYS, RemoteAnswer, 
 use gridkv_net::resp::Writer;
 
 use super::checks::{GrantedLock, LookAhead};
+use super::host::most_shared;
 use super::lines::{CoreLines, TurnInLines};
 use super::ticket::SpanningTicket;
-use super::{LineKeys, REPLY_LOST, ShardHost, TxnPlaces, WorkResults, note_use, refusal, without_commit};
+use super::{KEY_WEIGHT, LineKeys, REPLY_LOST, ShardHost, TxnPlaces, WorkResults, note_use, refusal, without_commit};
 use crate::cluster::requests::{ShareAnswer, ShareKind, level_of};
-use crate::coordinate::work::PlacedWork;
+use crate::coordinate::work::{PlacedWork, is_oversized};
 use crate::cores::CoreRc;
 use crate::data::atomic::{AtomicWork, DeferredCommand, WorkError, WorkHalt, WorkResult, in_database};
+use crate::data::progress::note_progress;
 use crate::data::run::CallSender;
 use crate::data::run::whole::{may_meet_limit, writes};
 use crate::data::share::{CheckReply, MOST_SHARED, PreparedShare, READ_DONE, ShareRequest, push_shared};
+
+/// Reads without locks ask for about so many keys at a time, so that each is answered within its timeout.
+const KEYS_PER_WAVE: usize = 8192;
 
 /// Where the reply to a step comes from.
 enum ReplySource<'a> {
@@ -122,6 +127,12 @@ impl<'a> ShardCommands<'a> {
         then(ShareRequest::Check { packed: &check.into_bytes(), takes_memory, sets_expiry, counted: None })
     }
 
+    /// Whether its lock fits into a message. That has the names of its keys, and its commands if they are checked.
+    fn has_short_lock(&self) -> bool {
+        let names: usize = self.named_keys().map(|key| 4 + key.len()).sum();
+        names + if self.is_checked { self.packed.len() } else { 0 } <= MOST_SHARED + MOST_SHARED / 8
+    }
+
     fn needs_check(&self) -> bool {
         self.is_checked || self.takes_memory || self.sets_expiry || !self.watched.is_empty()
     }
@@ -141,6 +152,8 @@ pub(super) struct CommandShares<'a> {
     only_reads: bool,
     /// Whether a reply [depends on the time](Spec::depends_on_time), which the locks do not know yet.
     is_timed: bool,
+    /// Whether it is so large that its locks tell no replies, which would cost a second run of all commands.
+    is_oversized: bool,
     /// Whether the places know preparations.
     is_prepared: bool,
     /// Whether the anchor's keys are locked in all tries, and in this one.
@@ -173,6 +186,7 @@ impl<'a> CommandShares<'a> {
             anchor: ShardId(0),
             only_reads: true,
             is_timed: false,
+            is_oversized: false,
             is_prepared: places.prepare(),
             locks_anchor,
             clock,
@@ -221,6 +235,7 @@ impl<'a> CommandShares<'a> {
             self.shards.entry(self.places.of(watched.hash)).or_default().watched.push(watched);
         }
         while let Some(step) = steps.next_step(&mut args).ok()? {
+            note_progress();
             sources.push(match step {
                 TransactionStep::Raw(reply) => ReplySource::Known(reply),
                 TransactionStep::Command(spec) => match spec.atomic_role() {
@@ -291,6 +306,19 @@ impl<'a> CommandShares<'a> {
         self.works.iter().any(|placed| placed.work.client.id != self.works[0].work.client.id)
     }
 
+    /// The number of its keys, and the bytes of its commands.
+    fn size(&self) -> (usize, usize) {
+        let keys = self.shards.values().map(|shard| shard.keys.len() + shard.watched.len()).sum();
+        let of_works: usize = self.works.iter().map(|placed| placed.work.packed.len()).sum();
+        (keys, of_works.max(self.shards.values().map(|shard| shard.packed.len()).sum()))
+    }
+
+    /// These shards in groups that are read one after the other.
+    fn waves<'s>(&self, shards: &'s [ShardId]) -> std::slice::Chunks<'s, ShardId> {
+        let keys: usize = shards.iter().map(|shard| self.shards[shard].keys.len()).sum();
+        shards.chunks(shards.len().div_ceil(keys / KEYS_PER_WAVE + 1).max(1))
+    }
+
     /// How many works it has taken.
     pub(super) fn works(&self) -> usize {
         self.works.len()
@@ -340,16 +368,27 @@ impl<'a> CommandShares<'a> {
     #[expect(clippy::result_large_err, reason = "it is the result of a work, which the caller returns")]
     async fn run_all(mut self, turn: Option<TurnInLines>) -> Result<Vec<WorkResult>, Result<WorkResult, WorkHalt>> {
         let (core, placed) = (self.core, self.works[0]);
-        let bytes: usize = self.works.iter().map(|placed| placed.work.packed.len()).sum();
-        let keys: usize = self.shards.values().map(|shard| shard.keys.len() + shard.watched.len()).sum();
-        let is_alone = self.places.is_alone();
-        if !is_alone && (keys > MOST_SPANNING_KEYS || bytes > MOST_SHARED) {
+        let ((keys, bytes), is_alone) = (self.size(), self.places.is_alone());
+        self.is_oversized = !is_alone && is_oversized(keys, bytes);
+        let fits = || {
+            keys <= MOST_SPANNING_KEYS
+                && bytes <= most_shared(core)
+                && self.shards.values().all(ShardCommands::has_short_lock)
+        };
+        if self.is_oversized && !fits() {
             return Err(Err(WorkHalt::TooLarge));
         }
         // The shares, the steps and the log's requests.
         let (budget, mut copies) = (core.state.borrow().mesh.budget().clone(), Reservation::default());
         if placed.work.is_limited && bytes > FREE_BYTES {
-            budget.count(&mut copies, 3 * bytes);
+            // The session has been granted these copies for a command, but not for a transaction.
+            let need = MemoryNeed::of(3 * bytes);
+            let is_granted = !placed.work.is_transaction && is_oversized(keys, bytes);
+            if !self.is_oversized && !is_granted {
+                budget.count(&mut copies, need.bytes);
+            } else if !is_granted && !budget.grant(&mut copies, need, Urgency::Next) {
+                return Err(Err(WorkHalt::Error(refusal(placed, &budget.refusal(&copies, need)))));
+            }
         }
         if is_alone || !self.only_reads || !read_without_locks(&mut self, Planted::default()).await.map_err(Err)? {
             // The step of its commit would have the anchor's commands twice.
@@ -427,13 +466,14 @@ impl<'a> CommandShares<'a> {
 
     /// What is rehearsed in a shard that `is_locked` before the commit, or not.
     fn look_ahead(&self, shard: &ShardCommands<'_>, is_locked: bool) -> LookAhead<'static> {
-        let tells = is_locked && shard.has_replies && !self.places.is_alone();
+        let tells = is_locked && shard.has_replies && !self.places.is_alone() && !self.is_oversized;
         let rehearsed = if tells { shard.commands } else { shard.rehearsed };
         LookAhead { rehearsed: if self.is_rehearsed() { rehearsed } else { 0 }, tells, ..LookAhead::default() }
     }
 
     /// What a shard's lock takes and checks. `times` are those for an anchor that is not locked.
     fn scope(&self, shard: &ShardCommands<'_>, times: Option<(Millis, Millis)>) -> LockScope<'static> {
+        note_progress();
         let (keys, is_alone) = (Vec::from_iter(BTreeSet::from_iter(shard.named_keys())), self.places.is_alone());
         let ahead =
             LookAhead { keys: if is_alone { &[] } else { &keys }, times, ..self.look_ahead(shard, times.is_none()) };
@@ -497,6 +537,7 @@ impl<'a> CommandShares<'a> {
             Writer::new(work.protocol, out).array(sources.len());
         }
         for source in sources {
+            note_progress();
             let start = out.len();
             let (spec, args, shards, mut gathering) = match source {
                 ReplySource::Known(reply) => {
@@ -582,6 +623,11 @@ impl TxnWork for CommandShares<'_> {
         WorkVerdict::Ready { scope: scope.unwrap_or_default(), shares }
     }
 
+    fn weight(&self) -> usize {
+        let (keys, bytes) = self.size();
+        bytes + KEY_WEIGHT * keys
+    }
+
     fn is_foreseen(&self) -> bool {
         let is_told = |(shard, commands): (&ShardId, &ShardCommands<'_>)| {
             *shard == self.anchor
@@ -600,6 +646,23 @@ impl TxnReads for CommandShares<'_> {
     }
 
     async fn collect(&mut self, shards: &[ShardId], age: ReadAge) -> Result<(), WorkHalt> {
+        for wave in self.waves(shards) {
+            self.collect_wave(wave, age).await?;
+        }
+        Ok(())
+    }
+
+    async fn changed(&mut self, shards: &[ShardId]) -> Result<Vec<ShardId>, WorkHalt> {
+        let mut changed = Vec::new();
+        for wave in self.waves(shards) {
+            changed.append(&mut self.changed_in_wave(wave).await?);
+        }
+        Ok(changed)
+    }
+}
+
+impl CommandShares<'_> {
+    async fn collect_wave(&mut self, shards: &[ShardId], age: ReadAge) -> Result<(), WorkHalt> {
         let (protocol, is_limited) = (self.works[0].work.protocol, self.works[0].work.is_limited);
         let request = |packed| ShareRequest::Collect { packed, protocol, is_limited }.to_bytes();
         let requests = shards.iter().map(|shard| (*shard, request(&self.shards[shard].packed))).collect();
@@ -625,7 +688,7 @@ impl TxnReads for CommandShares<'_> {
         Ok(())
     }
 
-    async fn changed(&mut self, shards: &[ShardId]) -> Result<Vec<ShardId>, WorkHalt> {
+    async fn changed_in_wave(&self, shards: &[ShardId]) -> Result<Vec<ShardId>, WorkHalt> {
         let (level, mut changed) = (level_of(self.works[0].level), Vec::new());
         // A client that accepts old values has not asked for one moment.
         if level == Level::One {

@@ -43,10 +43,8 @@ const TRIES: usize = 3;
 const BETWEEN_LOOKS: Duration = Duration::from_millis(20);
 const LONGEST_STANDSTILL: Duration = Duration::from_secs(10);
 
-const TOO_MIXED: &str = "ERR this flush cannot run as one step, and refuse-parts is set; nothing was done: a shard of \
-    more than 4096 keys has other databases, too; raise the cluster version, or delete the keys with SCAN and DEL";
-const NO_ROOM: &str = "ERR this flush cannot run as one step, and refuse-parts is set; nothing was done: the disks of a \
-    shard are full; send CONFIG SET refuse-parts no first";
+const TOO_MIXED: &str = "ERR this flush cannot run as one step; nothing was done: a shard of more than 4096 keys has \
+    other databases, too; raise the cluster version, or delete the keys with SCAN and DEL";
 
 struct ShardFlushes {
     database: Option<Database>,
@@ -83,23 +81,19 @@ pub(crate) async fn flush(core: &CoreRc, database: Option<Database>, level: Leve
             Some(Ok(()))
         }
         TxnEnd::Unknown | TxnEnd::Incomplete(_) => Some(Err(UNKNOWN.into())),
-        TxnEnd::Over if refuses_parts(core) => Some(Err(TOO_MIXED.into())),
-        TxnEnd::NoRoom(_) if refuses_parts(core) => Some(Err(NO_ROOM.into())),
-        _ if refuses_parts(core) => Some(Err(WorkError::Late.into())),
+        TxnEnd::Over if core.state.borrow().refuses_parts() => Some(Err(TOO_MIXED.into())),
         // In parts it would empty only the shards that answer.
         TxnEnd::Unreachable | TxnEnd::Late => {
             let why = last_error.filter(|_| end == TxnEnd::Unreachable).unwrap_or(WorkError::Late);
             Some(Err(unfinished(&String::from(why))))
         }
-        _ => {
+        // A full disk takes no lock, and a flush is its cure. So it gets parts whatever the settings say.
+        _ if matches!(end, TxnEnd::NoRoom(_)) || !core.state.borrow().refuses_parts() => {
             core.state.borrow_mut().note_parts(&"a flush");
             None
         }
+        _ => Some(Err(WorkError::Late.into())),
     }
-}
-
-fn refuses_parts(core: &CoreRc) -> bool {
-    core.state.borrow().settings.config.limits.refuse_parts
 }
 
 /// Whether the disks of some shard are full. They may take no lock, and a flush in parts is then their cure.
@@ -209,8 +203,6 @@ impl TxnWork for CoreFlushes<'_> {
         let looks = each_core(core, look).await;
         // What is left of a disk has room for emptying cores one by one.
         if looks.iter().any(|(has_room, _)| !has_room) {
-            let is_one_step = looks.len() == 1 && database.is_none();
-            self.error = (refuses_parts(core) && !is_one_step).then(|| NO_ROOM.into());
             return WorkVerdict::Over;
         }
         if let Some(database) = database.filter(|_| looks.iter().any(|(_, is_long)| *is_long)) {

@@ -9,13 +9,14 @@ use std::time::{Duration, Instant};
 
 use futures_channel::oneshot;
 use gridkv_cluster::ids::NodeNo;
-use gridkv_cluster::map::LOG_3_VERSION;
+use gridkv_cluster::map::{LOG_3_VERSION, LOG_5_VERSION};
 use gridkv_cluster::quorum::Level;
 use gridkv_cluster::spanning::coordinator::{StepError, StepResult, TxnHost};
 use gridkv_cluster::spanning::step::{TxnStep, TxnTry};
 use gridkv_engine::Millis;
 use gridkv_engine::hash::ShardId;
 use gridkv_net::budget::Reservation;
+use gridkv_net::request::MOST_SPANNING_BYTES;
 
 use super::lines::{CoreLines, PlaceInLines};
 use crate::clock::random_seed;
@@ -24,6 +25,7 @@ use crate::coordinate::work::PlacedWork;
 use crate::cores::inbox::CoreMessage;
 use crate::cores::{CoreRc, spawn_counted};
 use crate::data::atomic::WorkError;
+use crate::data::share::MOST_SHARED;
 use crate::executor;
 
 pub(super) type ShardRequests = Vec<(ShardId, Vec<u8>)>;
@@ -36,6 +38,9 @@ const FORGET_AFTER: Duration = Duration::from_millis(10);
 const USUAL_DELAY: Duration = Duration::from_millis(100);
 /// At most so many of the longest scripts do not count against the deadline of a transaction.
 const EXCUSED_SCRIPTS: u32 = 2;
+
+/// Longer shares are staged, so that no single record holds up its shard and its links.
+const MOST_IN_COMMIT: usize = 16 << 20;
 
 /// The [`TxnHost`] of one transaction in a cluster.
 pub(in crate::coordinate) struct ShardHost<'a> {
@@ -185,6 +190,16 @@ pub(super) fn prepares(core: &CoreRc) -> bool {
     core.replicated_log().is_some_and(|log| log.view().map.version >= LOG_3_VERSION)
 }
 
+/// Whether they know staged shares.
+fn stages(core: &CoreRc) -> bool {
+    core.replicated_log().is_some_and(|log| log.view().map.version >= LOG_5_VERSION)
+}
+
+/// Most bytes of all shares of a transaction in this cluster.
+pub(super) fn most_shared(core: &CoreRc) -> usize {
+    if stages(core) { MOST_SPANNING_BYTES } else { MOST_SHARED }
+}
+
 fn busy_ms(core: &CoreRc) -> Millis {
     core.replicated_log().map_or(0, |log| log.busy_ms())
 }
@@ -213,6 +228,10 @@ impl TxnHost for ShardHost<'_> {
 
     fn has_company(&self) -> bool {
         self.place.as_ref().is_some_and(|place| place.has_guests())
+    }
+
+    fn stages_beyond(&self) -> Option<usize> {
+        stages(self.core).then_some(MOST_IN_COMMIT)
     }
 
     fn new_try(&mut self, anchor: ShardId, patience_ms: u32) -> Option<TxnTry> {

@@ -64,6 +64,9 @@ const TIMEOUTS: u64 = 2;
 /// Most overdue transactions that a core finishes at once. The others are reported again.
 const MOST_FINISHED: usize = 1024;
 
+/// A key adds as much to the [weight](TxnWork::weight) of work as so many bytes.
+const KEY_WEIGHT: usize = 512;
+
 const UNKNOWN: &str = "UNKNOWN the shard that decides this transaction did not confirm it in time; all of it may have \
     been done, or nothing: repeat it only if that is safe";
 const REPLY_LOST: &str = "UNKNOWN the transaction is committed, but the reply of one of its shards was lost; do not \

@@ -32,9 +32,10 @@ use gridkv_net::request::packed::{Packer, Transaction, Watched};
 
 use super::checks::{FullPlace, GrantedLock, LookAhead};
 use super::guesses::{elements_of, next_names};
+use super::host::most_shared;
 use super::lines::TurnInLines;
 use super::ticket::SpanningTicket;
-use super::{LineKeys, TxnPlaces, WorkResults, loans, note_use, refusal, without_commit};
+use super::{KEY_WEIGHT, LineKeys, TxnPlaces, WorkResults, loans, note_use, refusal, without_commit};
 use crate::clock::random_seed;
 use crate::coordinate::work::PlacedWork;
 use crate::cores::CoreRc;
@@ -53,6 +54,8 @@ const MOST_FETCHED: usize = 16 << 20;
 const MOST_LENT: usize = 256 << 10;
 /// A pass through so many lent keys takes about a millisecond.
 const MANY_KEYS: usize = 256;
+/// Most keys that work in a cluster uses without naming them.
+const MOST_UNDECLARED: usize = 65_535;
 /// Most runs of one try.
 const MOST_RUNS: u32 = 4096;
 /// When they have taken this part of a script's time, as a divisor, distant keys are fetched.
@@ -170,6 +173,10 @@ impl<'a> LentWork<'a> {
             TxnPlaces::Shards(_) => {}
             TxnPlaces::Cores(cores) => cores.will_read(),
         }
+        if !places.is_alone() && (self.keys.len() > MOST_SPANNING_KEYS || self.has_long_lock()) {
+            turn.inspect(|turn| turn.place.leave(false));
+            return vec![Err(WorkHalt::TooLarge)];
+        }
         let turn = places.turn(turn, || self.line_keys()).await;
         match places.transact(round[0], turn, &mut self).await {
             (end @ (TxnEnd::Committed(_) | TxnEnd::Over), _) => {
@@ -205,6 +212,17 @@ impl<'a> LentWork<'a> {
             }
             end => vec![without_commit(round[0], end)],
         }
+    }
+
+    /// Whether the names of the keys of one shard do not fit into a step.
+    fn has_long_lock(&self) -> bool {
+        let mut bytes = BTreeMap::<ShardId, usize>::new();
+        self.keys.iter().map(|key| 4 + key.len()).sum::<usize>() > MOST_SHARED
+            && self.keys.iter().any(|key| {
+                let of_shard = bytes.entry(self.shard_of(key)).or_default();
+                *of_shard += 4 + key.len();
+                *of_shard > MOST_SHARED
+            })
     }
 
     pub(super) fn shard_of(&self, key: &[u8]) -> ShardId {
@@ -387,7 +405,7 @@ impl<'a> LentWork<'a> {
         let has_failed =
             self.runs > FIXED_FROM || results.iter().flatten().any(|result| result.reply.starts_with(b"-"));
         let (Some(guesses), true) = (self.guesses, self.lent.keeps_lists && has_failed) else { return };
-        let room = MOST_SPANNING_KEYS.saturating_sub(self.lent.keys() + self.asked.0.len());
+        let room = MOST_UNDECLARED.saturating_sub(self.lent.keys() + self.asked.0.len());
         let most = FIRST_GUESSES.saturating_mul(MORE_GUESSES.saturating_pow(guesses)).min(room / 2);
         let rules = self.core.state.borrow().store.together().clone();
         let (mut lists, mut guessed) = (Vec::from_iter(self.lent.lists.iter().map(|it| elements_of(it))), Vec::new());
@@ -433,7 +451,7 @@ impl<'a> LentWork<'a> {
                 Box::pin(self.scout(took)).await;
             }
             let keys = self.lent.keys() + self.asked.0.len();
-            if !self.places.is_alone() && keys > MOST_SPANNING_KEYS {
+            if !self.places.is_alone() && keys > self.keys.len() + MOST_UNDECLARED {
                 return Err(WorkHalt::TooLarge);
             }
             self.listings.extend(self.asked.1.iter().cloned());
@@ -466,7 +484,7 @@ impl<'a> LentWork<'a> {
         changed.retain(|_| !placed.work.is_read_only);
         if !self.places.is_alone() {
             let bytes: usize = changed.iter().map(LentEntry::bytes).sum();
-            (bytes <= MOST_SHARED).then_some(()).ok_or(WorkHalt::TooLarge)?;
+            (bytes <= most_shared(self.core)).then_some(()).ok_or(WorkHalt::TooLarge)?;
             self.take_memory(3 * bytes)?;
         }
         let all = (!flushed.is_empty()).then(|| self.places.all()).into_iter().flatten();
@@ -533,6 +551,10 @@ impl TxnWork for LentWork<'_> {
                 WorkVerdict::Over
             }
         }
+    }
+
+    fn weight(&self) -> usize {
+        self.round.iter().map(|placed| placed.work.packed.len()).sum::<usize>() + KEY_WEIGHT * self.keys.len()
     }
 
     fn is_foreseen(&self) -> bool {

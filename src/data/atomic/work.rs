@@ -44,8 +44,9 @@ use crate::users::whole_rules;
 /// Works that run in a row stop when their replies have so many bytes.
 pub(crate) const ROUND_BYTES: usize = 32 << 10;
 
-const TOO_LARGE: &str = "ERR work over several shards may use 65,535 keys, move 48 MiB between nodes, get 64 MiB of \
-    replies from a shard, and list a database of 200,000 keys; nothing was done: work in several calls";
+const TOO_LARGE: &str = "ERR work over several shards may have 1,048,576 keys and 320 MiB (48 MiB before `gridkv-node \
+    admin upgrade`), use 65,535 undeclared keys, read 48 MiB or get 64 MiB of replies from a shard, and list a \
+    database of 200,000 keys; nothing was done: work in several calls";
 
 /// A transaction, or a single command.
 #[derive(Debug)]

@@ -10,10 +10,11 @@ use gridkv_engine::hlc::Hlc;
 use gridkv_engine::store::{PermitStep, Store, StoreError};
 use gridkv_engine::uses::UseSample;
 use gridkv_net::budget::{ClientBudget, FREE_BYTES, MemoryNeed, Urgency};
+use gridkv_net::request::CallEnd;
 use gridkv_net::request::packed::{Transaction, WatchedState, discarded};
-use gridkv_net::request::{CallEnd, NOT_IN_PARTS};
 use gridkv_net::resp::Protocol;
 
+use crate::data::progress::note_progress;
 use crate::data::replies::{ReplySink, RespReply};
 use crate::data::room::{self, TransactionRoom};
 use crate::data::run::{Runner, ShardPast, StoreRole, WITHOUT_LOG, whole};
@@ -23,13 +24,17 @@ use crate::data::work::{self, TOO_MUCH_WORK};
 
 /// The most bytes of changes and inverses that an attempt holds on one core, if half of the clients' memory is more.
 const MOST_ATTEMPTED: usize = 256 << 20;
-/// A guard keeps at most so many bytes of results that its own transaction has replaced.
+/// A guard may also hold the values of its transaction and as many that they replace, with their heads.
+const GUARDED_PER_BYTE: usize = 3;
+/// If parts are allowed, a guard keeps at most so many bytes of results that its own transaction has replaced.
 const MOST_REWRITTEN: usize = 8 << 20;
 /// The bytes before the reply to each command of a share.
 const SHARED_HEAD: usize = 12;
 const REPLY_WITHOUT_ROOM: &str = "UNKNOWN the command has run, but its reply exceeds what is left of maxmemory-clients";
 const TOO_MUCH_UNDO: &str = "OOM a script or a transaction may replace and write at most 256 MiB on a core, and half \
     of maxmemory-clients; nothing was done: work in several calls";
+const TOO_LARGE_TO_UNDO: &str = "OOM the transaction replaces too much to be undone if one of its commands meets a \
+    limit; nothing was done: send fewer writes at once, and the reads behind them apart";
 
 /// A [`PatternReader`] that is given the store of the part.
 pub(crate) type OwnPatternReader<'a> =
@@ -61,6 +66,8 @@ pub(crate) struct WorkPart<'a> {
     /// How many were open when that of the running script began.
     script_attempt: Option<u8>,
     at_limit: AtLimit,
+    /// The bytes of the running transaction.
+    transaction_bytes: usize,
     /// The open attempt is a rehearsal, which ends by itself before it holds too much.
     is_rehearsal: bool,
     /// Its keys so far, if it is a sample for learning.
@@ -86,7 +93,18 @@ impl<'a> WorkPart<'a> {
         let room = terms.budget.map(|budget| TransactionRoom::new(budget, terms.promised));
         let sample = runner.store.heat().uses.draw_within();
         let (at_limit, is_rehearsal) = (AtLimit::GoesOn, false);
-        WorkPart { runner, terms, room, full, attempts: 0, script_attempt: None, at_limit, is_rehearsal, sample }
+        WorkPart {
+            runner,
+            terms,
+            room,
+            full,
+            attempts: 0,
+            script_attempt: None,
+            at_limit,
+            transaction_bytes: 0,
+            is_rehearsal,
+            sample,
+        }
     }
 
     /// `None` if the work is not limited.
@@ -142,6 +160,7 @@ impl<'a> WorkPart<'a> {
             _ if transaction.0.any(|spec, _| whole::writes(spec)) => AtLimit::Discarded,
             _ => AtLimit::GoesOn,
         };
+        self.transaction_bytes = transaction.1;
         if self.at_limit == AtLimit::Guarded {
             self.begin_attempt(false);
         }
@@ -160,18 +179,21 @@ impl<'a> WorkPart<'a> {
             }
             (_, Some(why)) => return Err(discarded(&why)),
             (AtLimit::Discarded, _) if whole::writes(spec) => self.at_limit = AtLimit::GoesOn,
-            (AtLimit::Guarded, _)
-                if self.check_undo().is_err() || self.runner.store.rewritten_bytes() > MOST_REWRITTEN =>
-            {
-                return self.give_up_guard().then_some(()).ok_or_else(|| discarded(NOT_IN_PARTS));
+            (AtLimit::Guarded, _) if self.check_undo().is_err() || self.has_rewritten_too_much() => {
+                return self.give_up_guard().then_some(()).ok_or_else(|| discarded(TOO_LARGE_TO_UNDO));
             }
             _ => {}
         }
         Ok(())
     }
 
+    fn has_rewritten_too_much(&self) -> bool {
+        let bytes = self.runner.store.rewritten_bytes();
+        bytes > MOST_REWRITTEN && (self.may_run_in_parts() || bytes > self.most_undo())
+    }
+
     fn may_run_in_parts(&self) -> bool {
-        !self.budget().is_some_and(|budget| budget.refuses_parts())
+        !whole::refuses_parts(self.runner.accounts.settings, self.runner.store)
     }
 
     /// Keeps what the transaction has done so far. False if the settings forbid that.
@@ -262,6 +284,7 @@ impl<'a> WorkPart<'a> {
         // Its coordinator knows all its keys.
         self.sample = None;
         Transaction::each_command(packed, |spec, args| {
+            note_progress();
             let start = to.len();
             to.extend([0; SHARED_HEAD]);
             let aux = self.committed_command(spec, args, protocol, to);
@@ -291,6 +314,7 @@ impl<'a> WorkPart<'a> {
         (self.sample, self.is_rehearsal) = (None, true);
         self.begin_attempt(false);
         all.any(|spec, args| {
+            note_progress();
             reply.clear();
             let aux = self.command(spec, args, protocol, &mut reply);
             (left, bytes, limit) = (left - 1, bytes + (SHARED_HEAD + reply.len()) as u64, whole::limit_in(&reply));
@@ -366,9 +390,13 @@ impl<'a> WorkPart<'a> {
 
     /// Whether the open attempts may hold more.
     pub(crate) fn check_undo(&self) -> Result<(), String> {
-        let budget = self.budget().filter(|_| !self.is_rehearsal);
-        let most = budget.map_or(MOST_ATTEMPTED, |budget| MOST_ATTEMPTED.min(budget.limit() / 2));
-        if self.runner.store.recorder().attempted_bytes() > most { Err(TOO_MUCH_UNDO.into()) } else { Ok(()) }
+        let is_too_much = self.runner.store.recorder().attempted_bytes() > self.most_undo();
+        if is_too_much { Err(TOO_MUCH_UNDO.into()) } else { Ok(()) }
+    }
+
+    fn most_undo(&self) -> usize {
+        let most = MOST_ATTEMPTED + GUARDED_PER_BYTE * self.transaction_bytes;
+        self.budget().filter(|_| !self.is_rehearsal).map_or(most, |budget| most.min(budget.limit() / 2))
     }
 
     pub(crate) fn begin_attempt(&mut self, is_script: bool) {
@@ -402,7 +430,7 @@ impl Drop for WorkPart<'_> {
 /// The error of a transaction that [stops](AtLimit::Stops) at this command.
 #[cold]
 fn stopped(spec: &Spec, why: &str) -> String {
-    let hint = "send fewer or smaller writes at once, or set refuse-parts; see docs/TRANSACTIONS.md";
+    let hint = "send fewer or smaller writes at once, or turn refuse-parts on again; see docs/TRANSACTIONS.md";
     tracing::warn!(command = spec.name, why, hint, "a transaction that is too large to undo has stopped halfway");
     format!("UNKNOWN the transaction is too large to undo, and has run up to a '{}' that has failed: {why}", spec.name)
 }

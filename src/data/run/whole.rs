@@ -8,7 +8,10 @@
 
 use gridkv_engine::command::{Flags, Property, Route, Spec};
 use gridkv_engine::reply::{LCS_TOO_LONG, TOO_MANY_STEPS};
+use gridkv_engine::store::Store;
 use gridkv_net::request::packed::Transaction;
+
+use crate::config::settings::Settings;
 
 /// The most memory that a command takes for each byte of its arguments, unless it [amplifies].
 const MOST_GROWTH: usize = 64;
@@ -19,6 +22,11 @@ pub(crate) fn limit_in(reply: &[u8]) -> Option<String> {
     let text = reply.strip_prefix(b"-")?.trim_ascii_end();
     let is_limit = ["OOM ", "MISCONF ", TOO_MANY_STEPS, LCS_TOO_LONG].iter().any(|it| text.starts_with(it.as_bytes()));
     is_limit.then(|| String::from_utf8_lossy(text).into_owned())
+}
+
+/// Whether a request that cannot be one step is refused. Who asks for `loose` or `leaderless` has chosen parts.
+pub(crate) fn refuses_parts(settings: &Settings, store: &Store) -> bool {
+    settings.config.limits.refuse_parts && !settings.is_leaderless && !store.together().is_loose()
 }
 
 pub(crate) fn writes(spec: &Spec) -> bool {

@@ -137,23 +137,16 @@ fn clients_on_one_hot_key_and_on_keys_in_opposite_orders_all_end() {
 }
 
 #[test]
-fn work_beyond_the_limits_runs_in_parts_and_is_counted_or_is_refused_whole() {
-    let cluster = log_cluster(3, &["--maxmemory-clients", "1gb", SPREAD, UNORDERED]);
+fn work_that_exceeds_one_commit_is_one_step() {
+    let cluster = log_cluster(3, &["--maxmemory-clients", "1gb", SPREAD]);
     let (node, value) = (&cluster.nodes[0], "v".repeat(MIB));
     let (mut client, keys) = (node.connect(), Vec::from_iter((0..49).map(|n| format!("key:{n}"))));
     let all = |name| Vec::from_iter([name].into_iter().chain(keys.iter().flat_map(|key| [key.as_str(), &value])));
-    assert!(matches!(client.call(&all("MSETNX")), Reply::Error(text) if text.contains("nothing was done")));
-    assert_eq!(ask(&mut client, "EXISTS key:0 key:1 key:48"), Reply::Integer(0));
-    assert_eq!(client.call(&all("MSET")), Reply::ok());
+    assert_eq!(client.call(&all("MSETNX")), Reply::Integer(1));
     assert_eq!(ask(&mut client, "EXISTS key:0 key:1 key:48"), Reply::Integer(3));
-    assert_eq!(info(node, "split_transactions:"), 1);
-    for (last, runs) in [("RPUSH list a", false), ("SET last a", true)] {
-        let mut queue = [vec!["MULTI"], all("MSET"), last.split(' ').collect()].into_iter();
-        assert!(queue.all(|words| !client.call(&words).is_error()));
-        let reply = ask(&mut client, "EXEC");
-        assert!(if runs { reply.elements() == [Reply::ok(), Reply::ok()] } else { reply.is_error() }, "{reply:?}");
-    }
-    assert_eq!(ask(&mut client, "EXISTS list"), Reply::Integer(0));
+    assert!([vec!["MULTI"], all("MSET"), vec!["RPUSH", "list", "a"]].iter().all(|it| !client.call(it).is_error()));
+    assert_eq!(ask(&mut client, "EXEC").elements(), [Reply::ok(), Reply::Integer(1)]);
+    assert_eq!(info(node, "split_transactions:"), 0);
 }
 
 #[test]

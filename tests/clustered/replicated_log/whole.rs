@@ -147,15 +147,12 @@ fn steps_of_a_scan_in_scripts_find_each_key_of_a_database_that_is_too_large_to_l
 }
 
 #[test]
-fn a_setting_refuses_what_would_run_in_parts() {
-    let cluster = log_cluster(3, &["--refuse-parts"]);
+fn a_setting_allows_parts() {
+    let cluster = log_cluster(3, &[]);
     let (node, client) = (&cluster.nodes[0], &mut cluster.nodes[0].connect());
-    let lines = || ["SET a 1", "CONFIG RESETSTAT", "SET b 1"].map(str::to_owned);
-    let many = format!("MSET {}", Vec::from_iter((0..66_000).map(|n| format!("{n} v"))).join(" "));
-    for reply in [multi(client, lines()), ask(client, &many)] {
-        assert!(matches!(&reply, Reply::Error(text) if text.contains("refuse-parts")), "{reply:?}");
-    }
-    assert_eq!(ask(client, "EXISTS a b 0 65999"), Reply::Integer(0));
+    let lines = || ["SET a 1", "CONFIG SET timeout 0", "SET b 1"].map(str::to_owned);
+    assert!(matches!(multi(client, lines()), Reply::Error(text) if text.contains("nothing was done")));
+    assert_eq!(ask(client, "EXISTS a b"), Reply::Integer(0));
     assert_eq!(ask(client, "CONFIG SET refuse-parts no"), Reply::ok());
     assert_eq!(multi(client, lines()).elements(), [(); 3].map(|()| Reply::ok()));
     until("the log tells", || node.output().contains("a transaction runs in parts").then_some(()));

@@ -81,7 +81,7 @@ fn no_list_is_deleted_whose_elements_have_found_no_room_in_the_reply() {
 
 #[test]
 fn a_transaction_that_is_too_large_to_undo_runs_whole_or_stops_at_a_limit_or_is_refused() {
-    everywhere(&["--maxmemory-clients", "16mb"], |client, prefix| {
+    everywhere(&["--maxmemory-clients", "16mb", "--refuse-parts=no"], |client, prefix| {
         let each = |line: &str| Vec::from_iter((0..12).map(|n| line.replace('?', &n.to_string()))).join(";");
         let fill = |client: &mut Client| {
             for line in each("SETRANGE #big? 999999 x").split(';').chain(["SETRANGE #a 5000 x"]) {

@@ -2,6 +2,7 @@
 
 mod batches;
 mod cores;
+mod every_command;
 mod limits;
 mod moments;
 mod runs;

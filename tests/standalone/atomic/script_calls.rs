@@ -6,7 +6,7 @@ use crate::support::resp::{Client, Reply, ask, encode, text};
 use crate::support::{Cluster, Node, until};
 
 /// The names of all commands and subcommands but the containers, each with its least number of words and its flags.
-fn commands(client: &mut Client) -> Vec<(String, usize, Vec<String>)> {
+pub(super) fn commands(client: &mut Client) -> Vec<(String, usize, Vec<String>)> {
     let all = ask(client, "COMMAND");
     let rows = all.elements().iter().flat_map(|row| match row.elements()[9].elements() {
         [] => std::slice::from_ref(row),

@@ -57,6 +57,11 @@ impl LogShards {
         self.place(shard).is_some_and(|at| self.shards[at].requests.owes_share(&self.requests, shard, u64::MAX))
     }
 
+    /// Whether a [bulk](crate::spanning::step::TxnTry::is_bulk) transaction has lately had locks on this core.
+    pub fn has_bulk(&self, now: Millis) -> bool {
+        now < self.core.locks.bulk_until
+    }
+
     /// Whether [`LogShards::take_overdue`] has any.
     #[inline]
     pub fn has_overdue(&self) -> bool {
