@@ -147,6 +147,15 @@ mod calls {
         Ok(rustix::fs::fallocate(file, rustix::fs::FallocateFlags::KEEP_SIZE, offset, len)?)
     }
 
+    /// Whether the file system overwrites the blocks of a file. The others take new ones, and sync their maps of them.
+    pub(crate) fn writes_in_place(file: &File) -> bool {
+        const BTRFS: u32 = 0x9123_683e;
+        const BCACHEFS: u32 = 0xca45_1a4e;
+        const F2FS: u32 = 0xf2f5_2010;
+        const ZFS: u32 = 0x2fc1_2fc1;
+        rustix::fs::fstatfs(file).is_ok_and(|it| ![BTRFS, BCACHEFS, F2FS, ZFS].contains(&(it.f_type as u32)))
+    }
+
     /// Has the kernel begin to write the first `bytes` of a file (0: all), and forget the pages it has written.
     pub(crate) fn uncache(file: &File, bytes: u64) {
         let _ = fadvise(file, 0, NonZeroU64::new(bytes), rustix::fs::Advice::DontNeed);
@@ -182,6 +191,10 @@ mod calls {
 
     pub(crate) fn allocate(_: &File, _: u64, _: u64) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
+    }
+
+    pub(crate) fn writes_in_place(_: &File) -> bool {
+        false
     }
 
     /// The system alone places threads.

@@ -19,8 +19,8 @@ fn tear(mut node: Node, dir: &Scratch) {
     node.wait();
     let paths = fs::read_dir(dir.join("data")).unwrap().map(|entry| entry.unwrap().path());
     let log = paths.filter(|path| path.extension().is_some_and(|kind| kind == "log")).max().expect("a log");
-    let log = fs::File::options().write(true).open(log).unwrap();
-    log.set_len(log.metadata().unwrap().len() - 1).unwrap();
+    let last = fs::read(&log).unwrap().iter().rposition(|byte| *byte != b'~').expect("frames in front of the padding");
+    fs::File::options().write(true).open(log).unwrap().set_len(last as u64).unwrap();
 }
 
 #[test]

@@ -167,7 +167,9 @@ fn examine(
     }
     if to < len && !frames.is_closed(to, len)? {
         frames.require_torn(to, len)?;
-        report.state = FileState::Torn(len - to);
+        if let torn @ 1.. = frames.unreadable_bytes(to, len)? {
+            report.state = FileState::Torn(torn);
+        }
     }
     Ok(())
 }
@@ -250,7 +252,7 @@ pub fn begin_salvage<'a>(
             }
             let (to, len) = (frames.position(), frames.len());
             if to >= len || !beyond || !frames.find_next()? {
-                salvaged.lost_bytes += len - to;
+                salvaged.lost_bytes += frames.unreadable_bytes(to, len)?;
                 break;
             }
             salvaged.lost_bytes += frames.position() - to;

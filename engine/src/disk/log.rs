@@ -194,25 +194,35 @@ impl Log {
     /// It waits only if 64 MiB are queued already, or the amount of [`Log::limit_queues`]. A caller that must not wait
     /// holds its writers back before.
     pub fn append(&mut self, records: &mut Vec<u8>, hlc: Hlc) {
+        self.append_then(records, hlc, false);
+    }
+
+    /// As [`Log::append`], and with `is_sync_due` as [`Log::require_synced`] for that frame. The core is then woken
+    /// only after the sync.
+    #[doc(hidden)]
+    pub fn append_then(&mut self, records: &mut Vec<u8>, hlc: Hlc, is_sync_due: bool) {
         if self.written() - self.appended() >= self.most_queued {
             self.wait_for_appends();
         }
         if !records.is_empty() {
             let records = std::mem::replace(records, self.writers.buffer());
-            self.stats.since_snapshot += self.queue(records, hlc);
+            self.stats.since_snapshot += self.queue(records, hlc, is_sync_due);
         }
     }
 
     /// Passes a frame to the thread. Returns its length.
-    fn queue(&mut self, records: Vec<u8>, hlc: Hlc) -> u64 {
+    fn queue(&mut self, records: Vec<u8>, hlc: Hlc, is_sync_due: bool) -> u64 {
         self.features.each_new(&mut self.allowed, |feature| self.writers.allow(feature));
         self.latest = self.latest.max(hlc);
         let (position, grown) = (self.file.position, (FRAME_HEAD + records.len()) as u64);
         // How much of this file is known to be on disk.
         let synced = self.synced().saturating_sub(self.file.before).saturating_add(HEAD as u64).min(position);
-        self.writers.append(QueuedFrame { to: self.file(), records, position, synced, hlc });
+        self.writers.append(QueuedFrame { to: self.file(), records, position, synced, hlc, is_sync_due });
         self.file.position += grown;
         self.stats.written += grown;
+        if is_sync_due {
+            self.asked = self.stats.written;
+        }
         grown
     }
 
@@ -281,8 +291,18 @@ impl Log {
             return;
         }
         self.asked = self.stats.written;
-        self.stats.syncs += 1;
         self.writers.sync(self.file());
+    }
+
+    /// Has the log synced up to that position as soon as possible. Appends may wait for that sync, so it is for a
+    /// caller whose output waits for syncs anyway.
+    #[inline]
+    #[doc(hidden)]
+    pub fn require_synced(&mut self, position: u64) {
+        if self.asked < position.min(self.stats.written) {
+            self.asked = self.stats.written;
+            self.writers.sync_now(self.file());
+        }
     }
 
     /// Syncs everything appended, and waits for it.
@@ -313,7 +333,7 @@ impl Log {
         if self.stats.written == 0 {
             return Ok(());
         }
-        self.queue(Vec::new(), self.time_of(hlc));
+        self.queue(Vec::new(), self.time_of(hlc), false);
         self.writers.release();
         self.sync_now()?;
         match self.place.list(&self.file.name, self.file.position) {
@@ -346,7 +366,8 @@ impl Log {
 
     /// Counters.
     pub fn stats(&self) -> LogStats {
-        LogStats { synced: self.synced(), longest_append: self.writers.shared.longest_append(), ..self.stats }
+        let shared = &self.writers.shared;
+        LogStats { synced: self.synced(), syncs: shared.syncs(), longest_append: shared.longest_append(), ..self.stats }
     }
 
     /// The node's data directory.
@@ -449,10 +470,7 @@ impl Log {
 
     /// Starts a sync of its parts of joint changes, even if another sync runs. For a core that may be away for long.
     pub fn sync_own_parts(&mut self) {
-        if self.joint.end() > self.asked && !self.has_failed() {
-            (self.asked, self.stats.syncs) = (self.stats.written, self.stats.syncs + 1);
-            self.writers.sync(self.file());
-        }
+        self.require_synced(self.joint.end());
     }
 }
 

@@ -54,6 +54,7 @@ mod manifest;
 mod moments;
 mod names;
 mod old_keys;
+mod padding;
 mod read;
 mod restore;
 mod rules;

@@ -14,6 +14,7 @@ use memchr::memmem;
 use super::backup::{self, listed_files};
 use super::cold::ColdFiles;
 use super::names::{Age, FileKind, Name, Newest};
+use super::padding::unpadded_length;
 use super::space::is_full;
 use super::{DataDirectory, DiskError, FileHead, HEAD};
 use crate::cold::ColdShape;
@@ -357,8 +358,9 @@ impl<'a> DiskReading<'a> {
                 return Ok(());
             }
             frames.require_torn(to, len)?;
+            let torn = frames.unreadable_bytes(to, len)?;
             file.set_len(to).map_err(DiskError::io("shortening", &frames.path))?;
-            self.restored.torn.push((frames.path.clone(), len - to));
+            self.restored.torn.extend((torn > 0).then(|| (frames.path.clone(), torn)));
         }
         let again = || -> io::Result<()> {
             let mut bytes = vec![0; BUFFER];
@@ -486,6 +488,12 @@ impl LogFrames {
         let Some(later) = self.search(position, len, |frame| frame.synced > position)? else { return Ok(()) };
         let why = format!("the data there cannot be read, although the frame at {later} says that it was on disk");
         Err(DiskError::damaged(&self.path, position, why))
+    }
+
+    /// The bytes from `position` on of the file, of length `len`, without the padding at its end.
+    pub(super) fn unreadable_bytes(&self, position: u64, len: u64) -> Result<u64, DiskError> {
+        let end = unpadded_length(self.file.get_ref(), position, len).map_err(DiskError::io("reading", &self.path))?;
+        Ok(end - position)
     }
 
     /// Reads on to the first incomplete frame, and returns its offset.

@@ -11,7 +11,8 @@
 //! The other program may go on, and take whatever becomes free. So the reserve gives only what is needed, at the moment
 //! when it is needed, and takes back what is left afterwards.
 //!
-//! Not here: which requests are refused on a full disk (the driver).
+//! Not here: the part of that space which a log has written (`padding.rs`), and which requests are refused on a full
+//! disk (the driver).
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -21,6 +22,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::names::FileKind;
+use super::padding::LogPadding;
 use super::{DataDirectory, lock, names_in};
 use crate::journal::FRAME_HEAD;
 use crate::system;
@@ -223,6 +225,9 @@ pub(super) struct LogSpace {
     pub(super) cores: u64,
     /// The present file, and the offset up to which it has space.
     held: Option<(Arc<LogFile>, u64)>,
+    /// Where the frames of that file end.
+    end: u64,
+    padding: LogPadding,
     is_possible: bool,
 }
 
@@ -238,7 +243,7 @@ impl LogSpace {
     /// For a core with so many shards.
     pub(super) fn new(place: &Arc<DataDirectory>, shards: usize) -> LogSpace {
         let cores = u64::from(place.keyspace.shards.get()).div_ceil(shards.max(1) as u64);
-        LogSpace { place: place.clone(), cores, held: None, is_possible: true }
+        LogSpace { place: place.clone(), cores, held: None, end: 0, padding: LogPadding::default(), is_possible: true }
     }
 
     /// Goes on with this file. The one before gives its space back.
@@ -249,8 +254,9 @@ impl LogSpace {
         }
     }
 
-    /// Takes more space if an eighth is used up. `end` is the length of the present file.
+    /// Takes more space if an eighth is used up. The frames of the present file end at `end`.
     pub(super) fn hold(&mut self, end: u64) -> HeldSpace {
+        self.end = end;
         let Some((log, upto)) = self.held.as_mut().filter(|_| self.is_possible) else {
             return HeldSpace { bytes: 0, is_short: false };
         };
@@ -279,10 +285,19 @@ impl LogSpace {
         HeldSpace { bytes: *upto - end, is_short: self.is_possible && *upto - end < enough }
     }
 
-    /// Gives the space back.
+    /// Output has waited for a sync of so many bytes. Pads a part of the space if that makes the next ones cheaper.
+    pub(super) fn on_sync(&mut self, bytes: u64) {
+        if let Some((log, upto)) = &self.held {
+            self.padding.on_sync(&log.file, bytes, (self.end, *upto));
+        }
+    }
+
+    /// Gives the space back, with its padding.
     pub(super) fn release(&mut self) {
-        if let Some((log, _)) = self.held.take() {
-            trim(&log.file);
+        match (self.held.take(), std::mem::take(&mut self.padding).is_beyond(self.end)) {
+            (Some((log, _)), true) => _ = log.file.set_len(self.end),
+            (Some((log, _)), false) => trim(&log.file),
+            (None, _) => {}
         }
     }
 }

@@ -5,6 +5,7 @@ mod damage;
 mod flush_marks;
 mod joint;
 mod space;
+mod syncs;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

@@ -3,11 +3,15 @@
 //! ```text
 //!   core ── frames ──▶ log thread: checksum, write ──▶ `appended` grows: these frames survive the process
 //!        ── sync! ───▶     │ after the frames before it
-//!                          └──▶ sync thread: fdatasync ──▶ `synced` grows: they survive a power failure
+//!                          └──▶ either thread: fdatasync ──▶ `synced` grows: they survive a power failure
 //! ```
 //!
 //! Even a write into the page cache may take long: it waits for the journal of the file system, and for the disk when
-//! many pages are dirty. Syncs have a thread of their own, so that frames are written meanwhile.
+//! many pages are dirty. The log thread writes all short frames that have arrived with one call.
+//!
+//! If output waits for a sync of few bytes, the log thread makes it, and wakes the core only then. The frames that
+//! arrive meanwhile share the next write and the next sync. Other syncs go to the sync thread, so that frames are
+//! written meanwhile.
 //!
 //! If the disk is full, the log thread tries again until there is room. The space that it holds (`space.rs`) makes
 //! that rare. Any other error ends both threads for good.
@@ -27,11 +31,14 @@ use super::device;
 use super::format::FormatFeature;
 use super::space::{LogFile, LogSpace, is_full};
 use crate::hlc::Hlc;
-use crate::journal::{FRAME_HEAD, JournalFrame};
+use crate::journal::JournalFrame;
 
 /// Buffers of written frames that are kept for the next ones, and the most bytes of each.
 const SPARES: usize = 3;
 const SPARE_BYTES: usize = 2 << 20;
+
+/// The log thread leaves a sync of more bytes to the sync thread.
+const BRIEF_SYNC: u64 = 1 << 20;
 
 /// Time between two attempts to write to a full disk.
 pub(super) const WHILE_FULL: Duration = Duration::from_millis(50);
@@ -47,12 +54,16 @@ pub(super) struct QueuedFrame {
     pub(super) position: u64,
     pub(super) synced: u64,
     pub(super) hlc: Hlc,
+    /// A [`LogJob::SyncNow`] follows. As two jobs, they could wake the log thread twice.
+    pub(super) is_sync_due: bool,
 }
 
 #[derive(Debug)]
 enum LogJob {
     Append(QueuedFrame),
     Sync(Arc<LogFile>),
+    /// A sync for which output waits, and no output waits for an append alone.
+    SyncNow(Arc<LogFile>),
     /// Takes space behind a file of this length.
     Hold(Arc<LogFile>, u64),
     /// Gives that space back.
@@ -81,6 +92,8 @@ enum SyncJob {
 pub(super) struct SyncState {
     appended: AtomicU64,
     synced: AtomicU64,
+    /// How often either thread has synced the log.
+    syncs: AtomicU64,
     /// The log has space on the disk up to there.
     room_upto: AtomicU64,
     /// The disk has refused the log more space, or a cold file.
@@ -109,6 +122,16 @@ impl SyncState {
 
     pub(super) fn note_synced(&self, upto: u64) {
         self.synced.fetch_max(upto, Ordering::AcqRel);
+    }
+
+    pub(super) fn syncs(&self) -> u64 {
+        self.syncs.load(Ordering::Relaxed)
+    }
+
+    /// Syncs the log, which this file has up to `upto`. Returns false if the log has failed.
+    fn sync_upto(&self, log: &LogFile, upto: u64) -> bool {
+        self.syncs.fetch_add(1, Ordering::Relaxed);
+        self.sync(&log.file).map(|()| self.note_synced(upto)).is_ok()
     }
 
     pub(super) fn room_upto(&self) -> u64 {
@@ -176,10 +199,10 @@ impl LogWriters {
         let ((jobs, to_append), (syncs, to_sync), (emptied, spares)) = (channel(), channel(), sync_channel(SPARES));
         let (state, woken) = (shared.clone(), wake.clone());
         let syncing = cpus.spawn(format!("gridkv-sync-{first}"), move || sync_all(&to_sync, &state, &*woken))?;
-        let (state, woken) = (shared.clone(), wake.clone());
-        let append = move || {
-            append_all(LogThreadPlace { cpus, away_for: 0 }, space, &to_append, &syncs, &emptied, &state, &*woken)
-        };
+        let (place, state, wake) = (LogThreadPlace { cpus, away_for: 0 }, shared.clone(), wake.clone());
+        let group = FrameGroup::default();
+        let thread = LogThread { place, space, group, syncs, delegated: 0, emptied, shared: state, wake };
+        let append = move || thread.run(&to_append);
         let appending = std::thread::Builder::new().name(format!("gridkv-log-{first}")).spawn(append)?;
         Ok(LogWriters { jobs: Some(jobs), spares, shared, threads: vec![appending, syncing] })
     }
@@ -203,6 +226,11 @@ impl LogWriters {
     /// Syncs a file when all frames so far are appended. All earlier files must be synced, or asked to be.
     pub(super) fn sync(&self, log: Arc<LogFile>) {
         self.ask(LogJob::Sync(log));
+    }
+
+    /// The same for a sync that all further output waits for.
+    pub(super) fn sync_now(&self, log: Arc<LogFile>) {
+        self.ask(LogJob::SyncNow(log));
     }
 
     /// Takes space behind the present file, whose length is `end` when all frames so far are appended.
@@ -256,7 +284,7 @@ impl LogThreadPlace {
     }
 }
 
-/// Appends a frame at `position`, the end of its file. On a full disk it uses the reserve, and then waits for room.
+/// Appends frames at `position`, the end of its file. On a full disk it uses the reserve, and then waits for room.
 fn append_whole(
     to: &LogFile,
     position: u64,
@@ -281,56 +309,138 @@ fn append_whole(
     }
 }
 
-fn append_all(
-    mut place: LogThreadPlace,
-    mut space: LogSpace,
-    jobs: &Receiver<LogJob>,
-    syncs: &Sender<SyncJob>,
-    emptied: &SyncSender<Vec<u8>>,
-    shared: &SyncState,
-    wake: &dyn Fn(),
-) {
-    for job in jobs {
+/// The short frames that the log thread has taken and not yet written, and the sync that is to follow them.
+#[derive(Default)]
+struct FrameGroup {
+    /// Their file, and the position of the first.
+    start: Option<(Arc<LogFile>, u64)>,
+    bytes: Vec<u8>,
+    sync: Option<Arc<LogFile>>,
+}
+
+/// The log has failed, and [`SyncState::failure`] says why.
+struct LogFailed;
+
+/// The state of the thread that appends.
+struct LogThread {
+    place: LogThreadPlace,
+    space: LogSpace,
+    group: FrameGroup,
+    syncs: Sender<SyncJob>,
+    /// The sync thread was asked to sync up to there. Until it has, that may be in an earlier file.
+    delegated: u64,
+    emptied: SyncSender<Vec<u8>>,
+    shared: Arc<SyncState>,
+    wake: Wake,
+}
+
+impl LogThread {
+    fn run(mut self, jobs: &Receiver<LogJob>) {
+        while let Ok(first) = jobs.recv() {
+            let mut arrived = std::iter::once(first).chain(jobs.try_iter());
+            if arrived.try_for_each(|job| self.on_job(job)).and_then(|()| self.end_group()).is_err() {
+                // Nothing more is appended, because the state of the file's end is unknown.
+                return (self.wake)();
+            }
+        }
+    }
+
+    fn on_job(&mut self, job: LogJob) -> Result<(), LogFailed> {
+        if !matches!(job, LogJob::Append(_) | LogJob::SyncNow(_)) {
+            self.end_group()?;
+        }
         match job {
-            LogJob::Append(QueuedFrame { to, mut records, position, synced, hlc }) => {
-                place.on_frame(records.len());
-                let (frame, began) = (JournalFrame::new(&records, position, synced, hlc, to.salt), Instant::now());
-                space.turn_to(&to);
-                if let Err(error) = append_whole(&to, position, [&frame.to_bytes(), &records], &space, shared) {
-                    // Nothing more is appended, because the state of the file's end is unknown.
-                    shared.fail(format!("writing {}: {error}", to.path.display()));
-                    return wake();
-                }
-                let grown = (FRAME_HEAD + records.len()) as u64;
-                shared.longest_append_us.fetch_max(began.elapsed().as_micros() as u64, Ordering::Relaxed);
-                shared.appended.fetch_add(grown, Ordering::AcqRel);
-                wake();
-                shared.hold(&mut space, position + grown);
-                if records.capacity() <= SPARE_BYTES {
-                    records.clear();
-                    let _ = emptied.try_send(records);
-                }
-                // While the last such job waits there is no need for another: the next one covers these bytes, too.
-                if let Some(bytes) = device::due_for_write_back(position..position + grown)
-                    && !shared.writes_back.swap(true, Ordering::Relaxed)
-                {
-                    let _ = syncs.send(SyncJob::WriteBack { log: to, bytes });
-                }
-            }
-            LogJob::Sync(log) => _ = syncs.send(SyncJob::Sync { log, upto: shared.appended() }),
+            LogJob::Append(frame) => self.on_frame(frame)?,
+            LogJob::SyncNow(log) => self.group.sync = Some(log),
+            LogJob::Sync(log) => self.delegate_sync(log),
             LogJob::Hold(log, end) => {
-                space.turn_to(&log);
-                shared.hold(&mut space, end);
+                self.space.turn_to(&log);
+                self.shared.hold(&mut self.space, end);
             }
-            LogJob::Release => space.release(),
-            LogJob::Allow(feature) => {
-                if let Err(error) = space.place.allow(feature) {
-                    shared.fail(error.to_string());
-                    return wake();
-                }
-            }
+            LogJob::Release => self.space.release(),
+            LogJob::Allow(feature) => self.space.place.allow(feature).map_err(|error| self.fail(error.to_string()))?,
             LogJob::Tell(says) => drop(says),
         }
+        Ok(())
+    }
+
+    fn on_frame(&mut self, frame: QueuedFrame) -> Result<(), LogFailed> {
+        let QueuedFrame { to, mut records, position, synced, hlc, is_sync_due } = frame;
+        let is_other_file = self.group.start.as_ref().is_some_and(|(file, _)| !Arc::ptr_eq(file, &to));
+        if is_other_file || self.group.bytes.len() + records.len() >= LogThreadPlace::LONG_FRAME {
+            self.end_group()?;
+        }
+        self.place.on_frame(records.len());
+        let head = JournalFrame::new(&records, position, synced, hlc, to.salt).to_bytes();
+        if is_sync_due {
+            self.group.sync = Some(to.clone());
+        }
+        if records.len() < LogThreadPlace::LONG_FRAME {
+            self.group.start.get_or_insert((to, position));
+            self.group.bytes.extend_from_slice(&head);
+            self.group.bytes.extend_from_slice(&records);
+        } else {
+            self.write(to, position, [&head, &records])?;
+            self.end_group()?;
+        }
+        if records.capacity() <= SPARE_BYTES {
+            records.clear();
+            let _ = self.emptied.try_send(records);
+        }
+        Ok(())
+    }
+
+    /// Writes the frames of the group, and begins or makes its sync.
+    fn end_group(&mut self) -> Result<(), LogFailed> {
+        if let Some((to, position)) = self.group.start.take() {
+            let mut bytes = std::mem::take(&mut self.group.bytes);
+            self.write(to, position, [&[], &bytes])?;
+            bytes.clear();
+            self.group.bytes = bytes;
+        }
+        let Some(log) = self.group.sync.take() else { return Ok(()) };
+        let (appended, synced) = (self.shared.appended(), self.shared.synced());
+        let unsynced = appended.saturating_sub(synced);
+        if synced < self.delegated || unsynced > BRIEF_SYNC {
+            self.delegate_sync(log);
+            (self.wake)();
+        } else if unsynced == 0 || self.shared.sync_upto(&log, appended) {
+            (self.wake)();
+            self.space.on_sync(unsynced);
+        } else {
+            return Err(LogFailed);
+        }
+        Ok(())
+    }
+
+    fn write(&mut self, to: Arc<LogFile>, position: u64, parts: [&[u8]; 2]) -> Result<(), LogFailed> {
+        let (began, grown) = (Instant::now(), (parts[0].len() + parts[1].len()) as u64);
+        self.space.turn_to(&to);
+        append_whole(&to, position, parts, &self.space, &self.shared)
+            .map_err(|error| self.fail(format!("writing {}: {error}", to.path.display())))?;
+        self.shared.longest_append_us.fetch_max(began.elapsed().as_micros() as u64, Ordering::Relaxed);
+        self.shared.appended.fetch_add(grown, Ordering::AcqRel);
+        if self.group.sync.is_none() {
+            (self.wake)();
+        }
+        self.shared.hold(&mut self.space, position + grown);
+        // While the last such job waits there is no need for another: the next one covers these bytes, too.
+        if let Some(bytes) = device::due_for_write_back(position..position + grown)
+            && !self.shared.writes_back.swap(true, Ordering::Relaxed)
+        {
+            let _ = self.syncs.send(SyncJob::WriteBack { log: to, bytes });
+        }
+        Ok(())
+    }
+
+    fn delegate_sync(&mut self, log: Arc<LogFile>) {
+        self.delegated = self.shared.appended();
+        let _ = self.syncs.send(SyncJob::Sync { log, upto: self.delegated });
+    }
+
+    fn fail(&self, why: String) -> LogFailed {
+        self.shared.fail(why);
+        LogFailed
     }
 }
 
@@ -342,11 +452,8 @@ fn sync_all(jobs: &Receiver<SyncJob>, shared: &SyncState, wake: &dyn Fn()) {
         match job {
             // The later sync covers this one.
             SyncJob::Sync { ref log, .. } if is_next(log) => {}
-            SyncJob::Sync { log, .. } if shared.sync(&log.file).is_err() => return wake(),
-            SyncJob::Sync { upto, .. } => {
-                shared.note_synced(upto);
-                wake();
-            }
+            SyncJob::Sync { log, upto } if shared.sync_upto(&log, upto) => wake(),
+            SyncJob::Sync { .. } => return wake(),
             SyncJob::WriteBack { log, bytes } => {
                 shared.writes_back.store(false, Ordering::Relaxed);
                 device::write_back(&log.file, bytes);

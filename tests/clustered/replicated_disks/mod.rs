@@ -79,6 +79,7 @@ fn files(dir: &Path, kind: &str) -> Vec<PathBuf> {
 fn change_log(dir: &Path, change: impl FnOnce(&mut Vec<u8>)) {
     let path = files(dir, "log").pop().expect("a log");
     let mut bytes = fs::read(&path).unwrap();
+    bytes.truncate(bytes.iter().rposition(|byte| *byte != b'~').expect("frames in front of the padding") + 1);
     change(&mut bytes);
     fs::write(path, bytes).unwrap();
 }
