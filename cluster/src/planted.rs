@@ -111,6 +111,8 @@ pub enum Bug {
     OldDirectoryCounts,
     /// Output does not wait for the sync.
     AnswersBeforeSync,
+    /// A replica confirms a record without waiting for the sync of its advance.
+    AdvanceNotAwaited,
     /// A voter votes at once after a restart, however old its directory is.
     OldVoterVotes,
     /// A term is only an epoch, so two branches of the map give out the same ones.
@@ -434,12 +436,13 @@ impl Bug {
     ];
 
     /// Those of the replicated log on disk.
-    pub const OF_DISK: [Bug; 6] = [
+    pub const OF_DISK: [Bug; 7] = [
         Bug::ShortCounts,
         Bug::TailNotNoted,
         Bug::TailLostWithOldLog,
         Bug::OldDirectoryCounts,
         Bug::AnswersBeforeSync,
+        Bug::AdvanceNotAwaited,
         Bug::OldVoterVotes,
     ];
 

@@ -41,6 +41,9 @@ use crate::cold::{ColdPlace, ColdShape};
 use crate::database::is_further;
 use crate::hash::ShardId;
 use crate::hlc::{Hlc, Version};
+use crate::journal_waits::JournalWaits;
+#[doc(hidden)]
+pub use crate::journal_waits::{AwaitedEnds, FrameMark};
 use crate::kind::CollectionKind;
 use crate::record::{MAX_KEY_LEN, MAX_VALUE_LEN, Meta, prefetch_behind};
 
@@ -442,6 +445,7 @@ pub struct Journal {
     pub(crate) ready: ReadyMemory,
     spill: Option<Spill>,
     pub(crate) features: UsedFeatures,
+    waits: JournalWaits,
 }
 
 /// Records that format 1 of a [data directory](crate::disk) lacks. The number is what they add to the format.
@@ -534,6 +538,16 @@ impl Journal {
         }
     }
 
+    /// As [`Journal::take`], at the end of a turn, for a log of that `length`. `append` is also told whether output
+    /// will wait for the records, and returns the log's new length.
+    #[inline]
+    #[doc(hidden)]
+    pub fn end_turn(&mut self, length: u64, append: impl FnOnce(&mut Vec<u8>, bool) -> u64) -> AwaitedEnds {
+        let ends = self.waits.end_turn(length, self.records.len(), |is_awaited| append(&mut self.records, is_awaited));
+        self.records.clear();
+        ends
+    }
+
     /// Whether [`Journal::note`] collects.
     #[inline]
     pub(crate) fn is_on(&self) -> bool {
@@ -602,6 +616,28 @@ impl Journal {
         if self.records.len() >= MUCH {
             self.spill();
         }
+    }
+
+    /// As [`Journal::note_log`], for a note that output waits for only after [`Journal::await_frame`].
+    #[doc(hidden)]
+    pub fn note_ahead(&mut self, shard: ShardId, parts: &[&[u8]]) -> FrameMark {
+        let before = self.records.len();
+        self.note_log(shard, parts, &[]);
+        self.waits.on_ahead(self.records.len().saturating_sub(before))
+    }
+
+    /// Has the output of this turn wait for a note that was written ahead.
+    #[doc(hidden)]
+    pub fn await_frame(&mut self, mark: FrameMark) {
+        self.waits.need(mark);
+    }
+
+    /// As [`Journal::note_log`], for a record that an earlier note has, too. No output waits for this one.
+    #[doc(hidden)]
+    pub fn note_again(&mut self, shard: ShardId, parts: &[&[u8]], changes: &[u8]) {
+        let before = self.records.len();
+        self.note_log(shard, parts, changes);
+        self.waits.on_again(self.records.len().saturating_sub(before));
     }
 
     /// Begins or ends changes that must stay in one frame, so that a crash leaves all of them or none. Calls nest.

@@ -58,6 +58,7 @@ pub mod hlc;
 pub mod hot;
 mod integer;
 pub mod journal;
+mod journal_waits;
 /// JSON documents, for code outside their commands.
 #[doc(hidden)]
 pub mod json {

@@ -74,7 +74,9 @@ pub struct RunningSnapshot {
 /// The state of a core's driver.
 #[derive(Debug, Default)]
 pub struct DiskDriver {
-    /// Output, each behind the end of the log at its time.
+    /// New output waits for the log up to there.
+    pub awaited: u64,
+    /// Output, each behind that position at its time.
     pub held: VecDeque<(u64, CoreOutput)>,
     /// The same for reports of filled shards. They wait for a sync, and hold up nothing.
     pub filled: VecDeque<(u64, (ShardId, u64))>,

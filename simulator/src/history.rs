@@ -318,6 +318,7 @@ impl Rule {
             | Bug::TailLostWithOldLog
             | Bug::OldDirectoryCounts
             | Bug::AnswersBeforeSync
+            | Bug::AdvanceNotAwaited
             | Bug::MoveCommitsOldOnly => &[Linearizable, Durability, Committed],
             Bug::PromotionDoesNotWait
             | Bug::NewPrimaryDoesNotWait

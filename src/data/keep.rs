@@ -2,7 +2,8 @@
 //!
 //! At the end of each turn [`CoreLog::keep`] passes the turn's changes to the log's thread, and the [`Gate`] holds the
 //! core's output until they are appended. So a killed process loses nothing that it has acknowledged. With
-//! `fsync = always` the gate waits for a sync, too. Otherwise a task syncs at intervals, or never.
+//! `fsync = always` the gate waits for a sync, too, of all changes that the output may show. Otherwise a task syncs at
+//! intervals, or never.
 //!
 //! **If the disk fails**, the node stops without sending its pending output, because it cannot know what is on
 //! disk. A full disk is no failure: changes are refused before the log runs out of room (`space.rs`).
@@ -35,6 +36,9 @@ use crate::metrics::seldom::Seldom;
 
 /// Roughly how many files a start may have to read. Each start adds one per core.
 const FEW_FILES: u64 = 16;
+/// With `fsync = always`, notes that no output waits for are synced when the log has been quiet for so long. During
+/// writes such a sync would only delay the next one.
+const QUIET_BEFORE_SYNC: Duration = Duration::from_millis(100);
 /// Time between two checks of the disk's free space.
 const BETWEEN_LOOKS: Duration = Duration::from_secs(1);
 /// Time between two snapshots on a full disk while deletes or expiries go on.
@@ -46,7 +50,9 @@ pub(crate) const NOT_KEPT: &str = "its data cannot be written to disk; the log h
 pub(crate) struct CoreLog {
     pub(crate) log: Rc<RefCell<Log>>,
     fsync: Fsync,
+    /// When the last sync in the background was due, and the bytes of the log until then.
     synced: Instant,
+    written_at_sync: u64,
     looked: Instant,
     quiet: QuietWatch,
     failed_reads: Seldom,
@@ -153,6 +159,7 @@ impl CoreLog {
             log,
             fsync: config.fsync,
             synced: now,
+            written_at_sync: 0,
             looked: now,
             quiet: QuietWatch::new(now),
             failed_reads: Seldom::default(),
@@ -193,18 +200,25 @@ impl CoreLog {
         let mut log = self.log.borrow_mut();
         // Even without new changes, the log may have grown or failed during the turn. A restore goes by the time of a
         // frame, and the store's clock stands still for evictions and for the changes of a followed server.
-        journal.take(|records| log.append(records, hlc.max(Hlc::at(unix_ms()))));
+        let syncs_always = self.fsync == Fsync::Always;
+        let awaited = journal.end_turn(log.written(), |records, is_awaited| {
+            log.append_then(records, hlc.max(Hlc::at(unix_ms())), is_awaited && syncs_always);
+            log.written()
+        });
         if self.cut.as_mut().is_some_and(|cut| cut.is_answered(&log)) {
             self.cut = None;
         }
-        gate.note(log.written());
-        if self.sync_upto == u64::MAX && self.fsync != Fsync::Always {
+        if self.sync_upto == u64::MAX && !syncs_always {
             log.sync_joint_changes();
         }
         self.sync_upto = self.sync_upto.min(log.written());
+        gate.note(awaited.output.max(self.sync_upto));
         self.hold.take_if(|(_, until)| *until <= Instant::now());
         let held = self.hold.map_or(u64::MAX, |(length, _)| length);
-        if self.fsync == Fsync::Always || log.synced() < self.sync_upto {
+        if syncs_always {
+            log.require_synced(awaited.soon.max(self.sync_upto));
+            gate.release(log.safe(true).min(held));
+        } else if log.synced() < self.sync_upto {
             gate.release(log.safe(true).min(held));
             log.sync();
         } else {
@@ -408,7 +422,7 @@ impl CoreLog {
     /// Whether [`CoreLog::attend`] must be called on time: a sync is to come, or output waits.
     pub(crate) fn awaits_time(&self, gate: &Gate) -> bool {
         let log = self.log.borrow();
-        matches!(self.fsync, Fsync::Every(_)) && log.synced() < log.written() || !gate.is_open() || self.wanted
+        self.fsync != Fsync::Never && log.synced() < log.written() || !gate.is_open() || self.wanted
     }
 
     /// Periodic work: syncs at intervals and checks for a full disk.
@@ -425,11 +439,18 @@ impl CoreLog {
             let hint = "check the disk; write the key again, or restore a backup";
             tracing::error!(%error, hint, "a value on disk cannot be read: its client got an error");
         }
-        if let Fsync::Every(interval) = self.fsync
-            && self.synced.elapsed() >= interval
-        {
+        let interval = match self.fsync {
+            Fsync::Always => QUIET_BEFORE_SYNC,
+            Fsync::Every(interval) => interval,
+            Fsync::Never => Duration::MAX,
+        };
+        if self.synced.elapsed() >= interval {
+            let log = &mut *self.log.borrow_mut();
+            let is_quiet = std::mem::replace(&mut self.written_at_sync, log.written()) == log.written();
             self.synced = Instant::now();
-            self.log.borrow_mut().sync();
+            if is_quiet || self.fsync != Fsync::Always {
+                log.sync();
+            }
         }
         if self.looked.elapsed() >= BETWEEN_LOOKS {
             self.looked = Instant::now();

@@ -8,9 +8,11 @@
 //! | in a full sync | the state at `applied`, below the cursor | it only claims what it once confirmed |
 //! | whole | the state at `applied` | its log |
 
+use std::collections::VecDeque;
+
 use gridkv_engine::digest::Digest;
 use gridkv_engine::hash::KeyHash;
-use gridkv_engine::journal::Changes;
+use gridkv_engine::journal::{Changes, FrameMark};
 use gridkv_engine::store::{ChangeRehearsal, ShardRole, key_of};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -42,8 +44,10 @@ pub(super) struct ShardCopy {
     // The usual request needs none of the following.
     /// The end of its log when it ceased to be `returned`. Its former life may have shown records up to there.
     pub(super) caught_up_at: u64,
-    /// The end of the tail that the journal has last got.
+    /// The end of the tail that the journal has last got. With [advances](super::advance) it is beyond the log's end.
     pub(super) noted: LogPosition,
+    /// The indexes of the advances that no output has waited for, ascending, each with its frame.
+    pub(super) advances: VecDeque<(u64, FrameMark)>,
     /// The next record to apply, while its long changes of collections are rehearsed.
     pub(super) rehearsal: Option<Box<(LogPosition, ChangeRehearsal)>>,
 }
@@ -211,6 +215,7 @@ impl ShardCopy {
 
     pub(super) fn invariants(&self) {
         self.log.invariants();
+        assert!(self.advances.iter().is_sorted_by(|a, b| a.0 < b.0), "output finds each advance that it needs");
         assert!((self.log.base()..=self.log.last().index).contains(&self.applied), "what is applied is in the log");
     }
 }

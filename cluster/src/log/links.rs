@@ -47,6 +47,10 @@ const LEAST_PART: usize = 64;
 /// While so many bytes of replies wait for a link, its peer's conditional writes wait, too.
 const MOST_REPLY_BYTES: usize = 32 << 20;
 
+/// Records get [advances](super::advance) while less than this share of the window is in use. With more under way, the
+/// disks are short of bandwidth rather than of syncs.
+const ADVANCES_OF_WINDOW: usize = 8;
+
 /// Few records in a stream have fewer bytes.
 const LEAST_RECORD: usize = 64;
 
@@ -130,8 +134,10 @@ pub(super) struct CoreLink {
     sections: SectionBatch,
     /// The number of the first item in `sections`.
     first_item: u64,
-    /// `Forward`s that need not wait for the disk.
+    /// `Forward`s and `Advance`s, which need not wait for the disk.
     aside: SectionBatch,
+    /// The output of both cores waits for syncs.
+    gets_advances: bool,
     pub(super) outgoing: OutgoingStream,
     pub(super) incoming: IncomingStream,
     /// Set while a long request or reply is under way.
@@ -260,6 +266,13 @@ impl CoreLink {
         self.is_stalled |= self.long_replies() > 0;
     }
 
+    #[inline(never)]
+    fn send_advance(&mut self, window: usize, sent: SentRecord, bytes: &[u8]) {
+        if self.unechoed() < window / ADVANCES_OF_WINDOW {
+            self.aside.add(sent.shard, sent.term, &LogSection::Advance { index: sent.index, bytes }, 0);
+        }
+    }
+
     /// The number of its node's cores.
     pub(super) fn cores(&self) -> usize {
         usize::from(self.core.1.max(1))
@@ -354,6 +367,8 @@ pub(super) struct CoreLinks {
     last_payload: u64,
     /// Sections sent so far.
     pub(super) sent_sections: u64,
+    /// Whether this core's output waits for syncs.
+    pub(super) syncs_always: bool,
 }
 
 impl std::ops::Index<LinkIndex> for CoreLinks {
@@ -385,6 +400,7 @@ impl CoreLinks {
             unused_item: 1,
             last_payload: 0,
             sent_sections: 0,
+            syncs_always: false,
         }
     }
 
@@ -488,8 +504,9 @@ impl CoreLinks {
         map_epoch: u64,
         used: u64,
     ) -> (bool, bool) {
-        let (window, latest) = (self.window, self.round - 1);
+        let (window, latest, syncs_always) = (self.window, self.round - 1, self.syncs_always);
         let link = &mut self[link];
+        link.gets_advances = head.wants_advances && syncs_always;
         if head.round >= link.heard.0 {
             link.ceiling = (head.room != i64::MAX).then(|| used.saturating_add_signed(head.room));
             link.disk.room = head.disk;
@@ -632,7 +649,10 @@ impl CoreLinks {
     #[inline(always)]
     pub(super) fn stream(&mut self, link: LinkIndex, sent: SentRecord, record: StreamedRecord<'_>) {
         self.sent_sections += 1;
-        let (most, link) = (self.window / LEAST_RECORD + 1, &mut self[link]);
+        let (window, most, link) = (self.window, self.window / LEAST_RECORD + 1, &mut self[link]);
+        if link.gets_advances {
+            link.send_advance(window, sent, record.bytes);
+        }
         link.sections.add(sent.shard, sent.term, &LogSection::Record(record), link.outgoing.next());
         link.outgoing.add(Some(sent), most);
     }
@@ -746,6 +766,7 @@ impl CoreLinks {
     /// Sends the batches of this round, and begins the next.
     pub(super) fn flush(&mut self, now: Millis, room: i64, disk: DiskRoom, out: &mut Outbox) {
         let (round, term, has_streams) = (self.round, self.term, self.has_streams);
+        let wants_advances = self.syncs_always && has_streams;
         self.send_long_replies();
         for link in &mut self.links {
             let (to, shard, (echo_round, echo_bytes)) = (link.node, ShardId(link.shard), link.heard);
@@ -767,7 +788,20 @@ impl CoreLinks {
                 let place =
                     if has_streams { StreamPlace::Numbered { first, is_continued } } else { StreamPlace::Unnumbered };
                 let bytes = link.sent_bytes;
-                BatchHead { to, shard, round, echo_round, bytes, echo_bytes, term, room, disk, wants_echo, place }
+                BatchHead {
+                    to,
+                    shard,
+                    round,
+                    echo_round,
+                    bytes,
+                    echo_bytes,
+                    term,
+                    room,
+                    disk,
+                    wants_echo,
+                    wants_advances,
+                    place,
+                }
             });
             (link.wants_echo, link.owes_echo, link.sent_at, link.told_room) = (false, false, now, room);
         }

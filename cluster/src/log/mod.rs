@@ -27,6 +27,7 @@
 //! | `copy`, `backlog`, `record` | what is applied to the store; the records that are kept; their bytes |
 //! | `parts` | how a request or a reply travels that is longer than the window of its link |
 //! | `notes`, `recovery`, `returning`, `worth` | what a copy writes to disk; what a start makes of it; what that is worth |
+//! | `advance` | which records a replica syncs while its primary does; which notes its output waits for |
 //! | `withheld` | which changes on disk a start leaves out, because a cut may drop them |
 //! | `recent` | which records the backlog drops last |
 //! | `hot` | which keys of other nodes are cached here, and for how long |
@@ -48,6 +49,7 @@
 //! Not here: which replica is the primary. The [map](crate::map) says that.
 
 mod admission;
+mod advance;
 mod api;
 mod applying;
 mod awaited;

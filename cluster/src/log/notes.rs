@@ -13,7 +13,7 @@
 //! [journaled](Store::journaled) as it happens. A copy in a full sync notes only its claim.
 //!
 //! **The driver lets nothing leave a core before the journal has it.** So a crash takes back only what nobody has seen,
-//! and no machine waits for a disk.
+//! and no machine waits for a disk. For a replica's record, the first note that has it is enough (`advance`).
 //!
 //! Not here: reading notes (`recovery`), and what a copy is worth afterwards (`returning`).
 
@@ -25,7 +25,6 @@ use super::backlog::RecordLog;
 use super::context::{LogCommons, NoteWriter, ShardContext};
 use super::copy::ShardCopy;
 use super::wire::pack_origins;
-use crate::ids::LogPosition;
 use crate::planted::Bug;
 
 pub(super) const STATE: u8 = 1;
@@ -98,18 +97,30 @@ impl ShardCopy {
     pub(super) fn note_state(&mut self, store: &mut Store, core: &LogCommons, shard: ShardId) {
         if let Some(writer) = core.disk {
             writer.note_state(store, shard, self, !core.planted.has(Bug::TailNotNoted));
-            self.noted = self.log.last();
+            self.on_noted();
         }
+    }
+
+    /// A note that output waits for has made the journal's log end where this one does.
+    pub(super) fn on_noted(&mut self) {
+        self.noted = self.log.last();
+        self.advances.clear();
     }
 
     /// Notes the record that the store has just begun to show.
     #[inline]
-    pub(super) fn note_applied(&self, cx: &mut ShardContext<'_>) {
+    pub(super) fn note_applied(&mut self, cx: &mut ShardContext<'_>) {
         if cx.core.disk.is_some() && self.sync.is_none() {
+            let is_again = self.rests_on_tail(cx);
             let (head, changes) = (self.log.head_of(self.applied), self.log.record(self.applied).changes);
             expect_parts(cx.store, &self.log);
             let ahead = self.applied.saturating_sub(self.log.commit()) as u32;
-            note(cx.store, cx.shard, &[&[RECORD, 0], &ahead.to_le_bytes(), head], changes);
+            let parts: [&[u8]; 3] = [&[RECORD, 0], &ahead.to_le_bytes(), head];
+            match cx.store.entries_mut().journal() {
+                Some(journal) if is_again => journal.note_again(cx.shard, &parts, changes),
+                Some(journal) => journal.note_log(cx.shard, &parts, changes),
+                None => {}
+            }
         }
     }
 
@@ -117,10 +128,11 @@ impl ShardCopy {
     #[inline]
     pub(super) fn note_tail(&mut self, cx: &mut ShardContext<'_>) {
         let last = self.log.last();
-        if cx.core.disk.is_none() || last.index == self.applied || last == self.noted || self.sync.is_some() {
+        if cx.core.disk.is_none() || last.index == self.applied || self.sync.is_some() || self.rests_on(cx, last) {
             return;
         }
-        let noted: LogPosition = std::mem::replace(&mut self.noted, last);
+        let noted = self.noted;
+        self.on_noted();
         let after = if self.log.has(noted) { noted.index.max(self.applied) } else { self.applied };
         expect_parts(cx.store, &self.log);
         if !cx.core.planted.has(Bug::TailNotNoted) {

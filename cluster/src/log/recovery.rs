@@ -146,6 +146,7 @@ impl NotedCopy {
         ShardCopy {
             caught_up_at: 0,
             noted: self.log.last(),
+            advances: Default::default(),
             applied: self.applied,
             sync: self.claim.map(|claim| FullSync::new(store, shard, claim, false)),
             returned: Some(Box::new(ReturnedCopy { worth, life, epoch: 0, sure: self.sure, shown })),

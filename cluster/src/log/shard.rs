@@ -414,6 +414,14 @@ impl LoggedShard {
         }
     }
 
+    /// Takes an `Advance` of that term. No turn need follow.
+    pub(super) fn on_advance(&mut self, cx: &mut ShardContext<'_>, (from, term): (NodeNo, u64), advance: (u64, &[u8])) {
+        let is_following = matches!(&self.role, LogRole::Replica(replica) if replica.is_following());
+        if is_following && (from, term) == (self.primary, self.term) {
+            self.copy.on_advance(cx, advance);
+        }
+    }
+
     /// Takes a `Forward` or a `Reply` whose bytes have come in parts, for the next turn.
     #[cold]
     pub(super) fn on_long_section(

@@ -212,6 +212,7 @@ impl LogShards {
     /// Has the store's journal follow the log, and takes over the copies that it has kept. Only before the first map.
     pub(crate) fn keep_on_disk(&mut self, store: &mut Store, recovery: LogRecovery) {
         self.core.disk = Some(NoteWriter { syncs_always: recovery.syncs_always, ..NoteWriter::default() });
+        self.core.links.syncs_always = recovery.syncs_always;
         recovery.into_copies(store).for_each(|(at, copy)| self.shards[at].copy = copy);
         store.entries_mut().journal().into_iter().for_each(|journal| journal.follow_log(true));
     }
@@ -221,7 +222,7 @@ impl LogShards {
         let has_tail = ![Bug::TailLostWithOldLog, Bug::TailNotNoted].iter().any(|&bug| self.core.planted.has(bug));
         for shard in &mut self.shards {
             self.core.disk.iter().for_each(|writer| writer.note_state(store, shard.id, &shard.copy, has_tail));
-            shard.copy.noted = shard.copy.log.last();
+            shard.copy.on_noted();
         }
         self.sequence.snapshot_awaits = None;
     }

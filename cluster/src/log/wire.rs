@@ -11,6 +11,7 @@
 //! | section | says | answered by |
 //! |---|---|---|
 //! | `Record` | this is the next record (version 8) | `Receipt`, or as an `Append` |
+//! | `Advance` | write this record to your disk; its `Record` follows. Only for a core whose heads ask for them | |
 //! | `Pause` | further records are not in the stream (version 8) | |
 //! | `Probe` | where does your log stand? | `Standing` |
 //! | `Append` | these records follow that position | `Ack`, or `Standing` after a gap |
@@ -108,6 +109,8 @@ pub(super) struct BatchHead {
     pub(super) disk: DiskRoom,
     /// The receiver is to answer, even if it has nothing to say.
     pub(super) wants_echo: bool,
+    /// The sender's output waits for syncs, so it wants [advances](super::advance). Releases up to 0.1.2 ignore it.
+    pub(super) wants_advances: bool,
     pub(super) place: StreamPlace,
 }
 
@@ -118,7 +121,7 @@ pub(super) enum StreamPlace {
     Unnumbered,
     /// Its first item has this number, or the next item will. With `is_continued`, its batch has further messages.
     Numbered { first: u64, is_continued: bool },
-    /// It has only `Forward`s, and may overtake other messages. Its head says nothing about the link.
+    /// It has only `Forward`s and `Advance`s, and may overtake other messages. Its head says nothing about the link.
     Aside,
 }
 
@@ -128,7 +131,21 @@ impl BatchHead {
     /// That of a message [aside](StreamPlace::Aside).
     pub(super) fn aside(to: NodeNo, shard: ShardId, term: u64) -> BatchHead {
         let (room, disk, wants_echo, place) = (i64::MAX, DiskRoom::Plenty, false, StreamPlace::Aside);
-        BatchHead { to, shard, round: 0, echo_round: 0, bytes: 0, echo_bytes: 0, term, room, disk, wants_echo, place }
+        let ([round, echo_round, bytes, echo_bytes], wants_advances) = ([0; 4], false);
+        BatchHead {
+            to,
+            shard,
+            round,
+            echo_round,
+            bytes,
+            echo_bytes,
+            term,
+            room,
+            disk,
+            wants_echo,
+            wants_advances,
+            place,
+        }
     }
 
     pub(super) fn write(&self, to: &mut Vec<u8>) {
@@ -137,7 +154,8 @@ impl BatchHead {
             StreamPlace::Numbered { is_continued, .. } => 1 + u64::from(is_continued),
             StreamPlace::Aside => 3,
         };
-        let flags = u64::from(self.wants_echo) | place << 1 | (self.disk as u64) << 6;
+        let flags =
+            u64::from(self.wants_echo) | place << 1 | u64::from(self.wants_advances) << 3 | (self.disk as u64) << 6;
         let small = u64::from(self.to.0) | u64::from(self.shard.0) << 16 | u64::from(KIND) << 48 | flags << 56;
         put(to, [self.round, self.echo_round, small, self.bytes, self.echo_bytes, self.term, self.room as u64]);
         if let StreamPlace::Numbered { first, .. } = self.place {
@@ -149,13 +167,26 @@ impl BatchHead {
         is_log_message(message).then_some(()).ok_or(LogWireError)?;
         let [round, echo_round, small, bytes, echo_bytes, term, room] = take(message)?;
         let (to, shard, wants_echo) = (NodeNo(small as u16), ShardId((small >> 16) as u16), small >> 56 & 1 != 0);
-        let (room, disk) = (room as i64, DiskRoom::from_bits(small >> 62));
+        let (room, disk, wants_advances) = (room as i64, DiskRoom::from_bits(small >> 62), small >> 59 & 1 != 0);
         let place = match small >> 57 & 3 {
             0 => StreamPlace::Unnumbered,
             3 => StreamPlace::Aside,
             numbered => StreamPlace::Numbered { first: bounded(take::<1>(message)?[0])?, is_continued: numbered == 2 },
         };
-        Ok(BatchHead { to, shard, round, echo_round, bytes, echo_bytes, term, room, disk, wants_echo, place })
+        Ok(BatchHead {
+            to,
+            shard,
+            round,
+            echo_round,
+            bytes,
+            echo_bytes,
+            term,
+            room,
+            disk,
+            wants_echo,
+            wants_advances,
+            place,
+        })
     }
 }
 
@@ -300,6 +331,11 @@ impl LeaseQuestion {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LogSection<'a> {
     Record(StreamedRecord<'a>),
+    /// The bytes of a record that the sender's disk may lack. It and the record before it are of the section's term.
+    Advance {
+        index: u64,
+        bytes: &'a [u8],
+    },
     Pause,
     /// The sender has taken the items of the stream from `first` on and before `end`, of whichever shards.
     Receipt {
@@ -430,6 +466,10 @@ impl<'a> LogSection<'a> {
             LogSection::Record(StreamedRecord { index, hash, commits, promises, answers, relays, bytes }) => {
                 let flags = bits(commits, promises) | bits(answers, hash.is_some()) << 2 | u8::from(relays) << 4;
                 put(to, [first_word(RECORD, flags, bytes.len()), term, index, hash.map_or(0, |hash| hash.0)]);
+                bytes
+            }
+            LogSection::Advance { index, bytes } => {
+                put(to, [first_word(36, 0, bytes.len()), term, index]);
                 bytes
             }
             LogSection::Pause => return head(to, 26, 0, 0),
@@ -708,6 +748,10 @@ impl<'a> LogSection<'a> {
                 let [era, offset, received] = take(message)?;
                 LogSection::Letters(LetterStretch { era, offset, received, bytes: payload(message)? })
             }
+            36 => {
+                let [index] = take(message)?;
+                LogSection::Advance { index: bounded(index)?, bytes: payload(message)? }
+            }
             26 => LogSection::Pause,
             27 => take(message).map(|[first, end]| LogSection::Receipt { first, end })?,
             28 => {
@@ -971,11 +1015,31 @@ mod tests {
         }
     }
 
+    const ADVANCE: LogSection<'static> = LogSection::Advance { index: 9, bytes: b"thirteen byte" };
+
+    #[test]
+    fn advances_have_their_recorded_bytes() {
+        let place = StreamPlace::Numbered { first: 4, is_continued: false };
+        let head = BatchHead { wants_advances: true, place, ..BatchHead::aside(NodeNo(1), ShardId(2), 3) };
+        assert_recorded("log-advances-11.txt", &[None, Some(ADVANCE)], |part, to| match part {
+            None => head.write(to),
+            Some(section) => section.write(ShardId(200), 6, to),
+        });
+        let (mut written, mut aligned) = (Vec::new(), AlignedVec::<8>::new());
+        head.write(&mut written);
+        ADVANCE.write(ShardId(200), 6, &mut written);
+        aligned.extend_from_slice(&written);
+        let message = &mut &aligned[..];
+        assert_eq!((BatchHead::read(message), LogSection::read(message)), (Ok(head), Ok((ShardId(200), 6, ADVANCE))));
+    }
+
     #[test]
     fn version_7_has_its_recorded_bytes() {
         assert_each_variant!(
-            [sections(), sections_of_streams(), sections_of_version_9(), sections_of_version_10()].concat(),
+            [sections(), sections_of_streams(), sections_of_version_9(), sections_of_version_10(), vec![ADVANCE]]
+                .concat(),
             LogSection::Record(_),
+            LogSection::Advance { .. },
             LogSection::Pause,
             LogSection::Receipt { .. },
             LogSection::Append(_),
@@ -1018,6 +1082,7 @@ mod tests {
             room: -8,
             disk,
             wants_echo: true,
+            wants_advances: false,
             place,
         };
         let heads = [DiskRoom::Removals, DiskRoom::Clearing, DiskRoom::Nothing].map(|disk| BatchHead { disk, ..head });

@@ -164,6 +164,10 @@ impl LogShards {
                 });
                 self.attended.extend(self.requests.get(id).map(|request| (id, request.hash)));
             }
+            LogSection::Advance { index, bytes } => self.step(at, driver, |shard, cx, _, _| {
+                shard.on_advance(cx, (source.from, term), (index, bytes));
+                false
+            }),
             LogSection::Receipt { first, end } => self.on_receipt(driver, &source, first..end),
             LogSection::Commit { index } => self.step(at, driver, |shard, cx, requests, runner| {
                 shard.on_commit(cx, requests, LogPosition { term, index }, runner)

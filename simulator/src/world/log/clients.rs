@@ -21,7 +21,7 @@ use crate::world::{LAST, MS, What, World};
 #[derive(Clone, Debug, Default)]
 pub(super) struct LogClient {
     node: usize,
-    waits_for: usize,
+    pub(super) waits_for: usize,
     /// Its last linearizable read, until it has written on that knowledge.
     read: Option<RunNo>,
 }

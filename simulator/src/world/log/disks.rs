@@ -22,6 +22,9 @@ use crate::world::{MS, What, World};
 /// Bytes of a collection in one slice of a snapshot.
 const PAGE_BYTES: usize = 500;
 
+/// With `always`, the notes that no output waits for are synced after this time.
+const IDLE_SYNC_MS: u64 = 100;
+
 /// An event of a core's disk.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::world) enum DiskEvent {
@@ -53,8 +56,8 @@ impl World {
             return self.leave_core(node, core, output);
         }
         self.keep_journal(node, core);
-        let end = self.nodes[node].files[core].log.end();
-        self.nodes[node].cores[core].driver.disk.held.push_back((end, output));
+        let disk = &mut self.nodes[node].cores[core].driver.disk;
+        disk.held.push_back((disk.awaited, output));
         self.release_output(node, core);
     }
 
@@ -107,18 +110,19 @@ impl World {
         let state = &mut self.nodes[node];
         let (Core { shards, store, driver, .. }, files) = (&mut state.cores[core], &mut state.files[core]);
         let (hlc, disk) = (store.entries().last_hlc(), &mut driver.disk);
-        store
-            .entries_mut()
-            .journal()
-            .expect("the backend has one")
-            .take(|records| files.log.push(records, files.synced, hlc));
+        let journal = store.entries_mut().journal().expect("the backend has one");
+        let awaited = journal.end_turn(files.log.end(), |records, _| {
+            files.log.push(records, files.synced, hlc);
+            files.log.end()
+        });
         let end = files.log.end();
+        disk.awaited = awaited.output;
         if shards.log_mut().is_some_and(LogShards::take_wants_sync) {
             disk.held.push_back((end, CoreOutput::Sync));
             disk.wants_synced = end;
         }
         if options.interval_ms.is_none() {
-            disk.wants_synced = end;
+            disk.wants_synced = disk.wants_synced.max(awaited.soon);
         }
         self.run_disk(node, core);
     }
@@ -146,7 +150,8 @@ impl World {
         let begins = |is_running: &mut bool| !std::mem::replace(is_running, true);
         let appends = appended < end && begins(&mut disk.is_appending);
         let syncs = files.synced < disk.wants_synced.min(appended) && begins(&mut disk.is_syncing);
-        let interval = options.interval_ms.filter(|_| files.synced < end && begins(&mut disk.has_timer));
+        let interval = options.interval_ms.or((disk.wants_synced < end).then_some(IDLE_SYNC_MS));
+        let interval = interval.filter(|_| files.synced < end && begins(&mut disk.has_timer));
         if appends {
             let after = 1 + self.random.exponential(options.append_us);
             self.push_disk(after, node, core, DiskEvent::Appended(end));

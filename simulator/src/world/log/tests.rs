@@ -10,7 +10,9 @@ use gridkv_cluster::spanning::coordinator::TxnHost;
 use gridkv_cluster::spanning::step::{LockScope, ShardShare, TxnStep, TxnTry};
 use gridkv_engine::hash::ShardId;
 
+use super::disks::DiskEvent;
 use crate::authority::is_whole;
+use crate::files::CoreFiles;
 use crate::history::Rule;
 use crate::options::{DiskOptions, Options};
 use crate::trace::Trace;
@@ -202,6 +204,68 @@ fn a_primary_returns_with_the_flush_that_its_replica_has_committed() {
 
     until(world, "promotion", |world| copy(world, primary).is_some_and(|copy| copy.last.term > flush.term));
     assert_eq!(copy(world, primary).expect("it runs").last.index, flush.index + 1);
+}
+
+/// Three nodes at rest, whose disks sync only when the story says so. A write through the node in that role has reached
+/// all their files. Returns the nodes by role, too.
+fn with_unsynced_write(role: usize) -> (World, [usize; 3]) {
+    let mut options = calm_with_transactions(3, None);
+    options.quorums = Quorums { n: 3, w: 2, r: 2 };
+    let mut world = World::new(&options, Planted::default(), Trace::new());
+    let is_synced = |world: &World| world.nodes.iter().all(|node| node.files[0].synced == node.files[0].log.end());
+    until(&mut world, "founding", |world| is_whole(&world.newest) && world.time > 15_000 * MS && is_synced(world));
+    world.nodes.iter_mut().for_each(|node| node.cores[0].driver.disk.is_syncing = true);
+    let primary =
+        world.nodes.iter().position(|node| node.no == world.newest.placement(SHARD).primary).expect("it runs");
+    let nodes = [0, 1, 2].map(|role| (primary + role) % 3);
+    world.log.clients.push(Default::default());
+    world.write_once(nodes[role], SHARD);
+    let has_write = |files: &CoreFiles| files.synced < files.appended && files.appended == files.log.end();
+    until(&mut world, "appends", |world| world.nodes.iter().all(|node| has_write(&node.files[0])));
+    (world, nodes)
+}
+
+fn sync_upto(world: &mut World, node: usize, end: u64) {
+    world.nodes[node].files[0].synced = end;
+    world.push_disk(1, node, 0, DiskEvent::Release);
+}
+
+fn is_answered(world: &World) -> bool {
+    world.log.clients[0].waits_for == 0
+}
+
+#[test]
+fn a_lone_write_waits_for_one_sync_of_a_majority_through_any_node() {
+    for (role, first, second) in [(0, 0, 1), (0, 1, 0), (1, 0, 1), (1, 1, 0)] {
+        let (mut world, nodes) = with_unsynced_write(role);
+        // Each sync covers what its file has now, and nothing that is appended while the other disk is awaited.
+        let ends = nodes.map(|node| world.nodes[node].files[0].appended);
+        sync_upto(&mut world, nodes[first], ends[first]);
+        let then = world.time + 50 * MS;
+        until(&mut world, "a while", |world| world.time > then);
+        assert!(!is_answered(&world), "one disk is no majority");
+        sync_upto(&mut world, nodes[second], ends[second]);
+        until(&mut world, "answer", |world| is_answered(world) || world.time > then + 50 * MS);
+        assert!(is_answered(&world), "through {role}, after the syncs of {first} and {second}");
+    }
+}
+
+/// The replicas have synced a record that its primary loses. Nobody was told of it, so any log may go on.
+#[test]
+fn replicas_may_return_with_a_record_that_their_primary_has_lost() {
+    let (mut world, [primary, replica, other]) = with_unsynced_write(0);
+    let copy = |world: &World, node: usize| world.nodes[node].cores[0].shards.log().map(|log| log.copy(SHARD));
+    let lost = copy(&world, primary).expect("it runs").last;
+    assert_eq!(copy(&world, replica).expect("it runs").last.index, lost.index - 1);
+    let files = &mut world.nodes[primary].files[0];
+    files.appended = files.synced;
+    [primary, replica, other].into_iter().for_each(|node| world.stop(node));
+    [primary, replica, other].into_iter().for_each(|node| world.start(node));
+
+    let is_current = |world: &World, node| copy(world, node).is_some_and(|it| it.commit > lost && !it.is_returning);
+    until(&mut world, "return", |world| (0..3).all(|node| is_current(world, node)));
+    let terms = world.nodes.iter().map(|node| node.cores[0].shards.log().and_then(|it| it.term_at(SHARD, lost.index)));
+    assert_eq!((Vec::from_iter(terms), world.newest.losses()), (vec![Some(lost.term); 3], 0));
 }
 
 /// A step that changes the layout is answered only when the disk has it. The only copy of a shard commits it at once.
