@@ -16,6 +16,8 @@
 //! memcached answers each of several pipelined `get`s with its own write (its clients use one `get` for many keys
 //! instead). So its pipelined reads look worse than its pipelined writes.
 
+use std::collections::BTreeMap;
+
 use serde::Serialize;
 
 use crate::figures::failure::RunFailure;
@@ -30,6 +32,7 @@ use crate::measure::collections::CollectionArgs;
 use crate::measure::idle::{self, RestingRow};
 use crate::measure::rounds::{RoundArgs, in_turn};
 use crate::servers::child::{ChildServer, ServerRecipe, names};
+use crate::servers::keeping::ask_how_kept;
 use crate::servers::pin;
 use crate::servers::replies::ServerProtocol;
 
@@ -111,6 +114,8 @@ struct LoadRow {
 /// The whole output.
 #[derive(Debug, Serialize)]
 struct Comparison {
+    /// How each server keeps its data, if it tells.
+    modes: BTreeMap<String, String>,
     load: Vec<LoadRow>,
     one_connection_200_per_second: Vec<RestingRow>,
 }
@@ -263,8 +268,11 @@ pub(crate) fn run(args: CompareArgs) -> Result<(), RunFailure> {
     let busy = if args.busy { Some(pin::BusyLoops::start(&args.place.server_core.0)?) } else { None };
     let series = args.measure(&names, &mut rivals, progress)?;
     let resting = if interrupt::requested() { Vec::new() } else { args.measure_resting(&names, &rivals)? };
+    let asked = names.iter().zip(&rivals).filter(|(_, rival)| rival.protocol == ServerProtocol::Resp);
+    let modes =
+        asked.filter_map(|(name, it)| Some((name.clone(), ask_how_kept(it.server.addr, None, None)?))).collect();
     drop((busy, rivals));
-    let comparison = Comparison { load: rows(&names, &series), one_connection_200_per_second: resting };
+    let comparison = Comparison { modes, load: rows(&names, &series), one_connection_200_per_second: resting };
     if args.rounds.json {
         println!("{}", serde_json::to_string_pretty(&comparison).expect("figures are plain data"));
         return Ok(());
@@ -281,6 +289,12 @@ pub(crate) fn run(args: CompareArgs) -> Result<(), RunFailure> {
         args.rounds.rounds,
         args.rounds.seconds.as_secs_f64(),
     );
+    for (name, mode) in &comparison.modes {
+        println!("{name}: {mode}");
+    }
+    if !comparison.modes.is_empty() {
+        println!();
+    }
     if interrupt::requested() {
         println!("interrupted; so far:");
     }

@@ -23,6 +23,7 @@ use crate::load::pace::Arrivals;
 use crate::load::report::{LoadReport, ReportFigures};
 use crate::load::worker::RunLimit;
 use crate::load::workload::{OperationKind, OperationMix};
+use crate::servers::keeping::ask_how_kept;
 use crate::servers::replies::ServerProtocol;
 
 /// Most new keys in a run with a time limit. Keys must be long enough to tell them apart.
@@ -105,6 +106,8 @@ pub(crate) struct RespArgs {
 struct RespDocument {
     addr: String,
     protocol: String,
+    /// How the first server keeps its data, if it tells.
+    mode: Option<String>,
     connections: usize,
     threads: usize,
     pipeline: usize,
@@ -150,13 +153,19 @@ impl RespArgs {
     }
 
     /// The servers to trust, if the connections are encrypted.
-    fn trusted(&self) -> Result<Option<Arc<TlsKeys>>, RunFailure> {
+    fn trusted(&self) -> Result<Option<TrustedServers>, RunFailure> {
         let Some(path) = &self.tls else { return Ok(None) };
         let pem = fs::read(path).map_err(RunFailure::io(format!("reading {}", path.display())))?;
         let trusted = TrustedServers::new(&pem);
         let trusted =
             trusted.map_err(|error| RunFailure::Usage(format!("--tls: {}; {}", error.problem, error.hint)))?;
-        Ok(Some(Arc::new(TlsKeys::new(trusted.keys()))))
+        Ok(Some(trusted))
+    }
+
+    /// How the first server keeps its data, if it tells.
+    fn mode(&self) -> Result<Option<String>, RunFailure> {
+        let Some(addr) = self.addr.first().filter(|_| self.protocol == ServerProtocol::Resp) else { return Ok(None) };
+        Ok(ask_how_kept(resolve(addr)?, self.password.as_deref(), self.trusted()?.as_ref()))
     }
 
     fn measure(&self, mix: &OperationMix, distribution: KeyDistribution) -> Result<RespMeasured, RunFailure> {
@@ -171,7 +180,7 @@ impl RespArgs {
             by_slots: self.cluster,
             protocol: self.protocol,
             password: self.password.clone(),
-            tls: self.trusted()?,
+            tls: self.trusted()?.map(|trusted| Arc::new(TlsKeys::new(trusted.keys()))),
             connections: self.hands.connections,
             threads: self.hands.threads,
             pins: self.pin.clone().unwrap_or_default().0,
@@ -212,11 +221,13 @@ impl RespArgs {
 pub(crate) fn run(args: RespArgs) -> Result<(), RunFailure> {
     let (mix, distribution) = args.workload()?;
     let RespMeasured { report, loaded } = args.measure(&mix, distribution)?;
+    let mode = args.mode()?;
     let loaded = loaded.map(|report| report.rate);
     if args.json {
         let told = RespDocument {
             addr: args.addr.join(","),
             protocol: args.protocol.to_string(),
+            mode,
             connections: args.hands.connections,
             threads: args.hands.threads,
             pipeline: args.pipeline,
@@ -245,6 +256,9 @@ pub(crate) fn run(args: RespArgs) -> Result<(), RunFailure> {
         units::bytes(args.data.sizes.bytes(args.data.keys)),
         args.rate.map(|rate| format!(", {} due", units::rate(rate as f64))).unwrap_or_default(),
     );
+    if let Some(mode) = mode {
+        println!("the server: {mode}");
+    }
     if let Some(rate) = loaded {
         println!("the keys were written at {}", units::rate(rate));
     }
