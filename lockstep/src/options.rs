@@ -92,6 +92,9 @@ pub(crate) struct Options {
     /// With `--sequence`: the cluster has four to six nodes by default, and so spread primaries
     #[arg(long, requires = "sequence")]
     pub(crate) spread: bool,
+    /// Nodes get no flag about their storage, and every outage is a power cut
+    #[arg(long, conflicts_with_all = ["old_program", "events"])]
+    pub(crate) power_cuts: bool,
     /// Give each node this setting without telling the judges, such as `log-level=debug`
     #[arg(long, value_name = "NAME=VALUE")]
     pub(crate) set: Vec<String>,
@@ -121,8 +124,9 @@ impl Options {
         let twice = if self.twice { " --twice" } else { "" };
         let sequence = if self.sequence { " --sequence" } else { "" };
         let spread = if self.spread { " --spread" } else { "" };
+        let cuts = if self.power_cuts { " --power-cuts" } else { "" };
         let test = if self.test.is_empty() { String::new() } else { format!(" -- {}", self.test.join(" ")) };
-        format!("scripts/lockstep --seed {seed}{}{sequence}{spread}{twice}{test}", String::from_iter(flags))
+        format!("scripts/lockstep --seed {seed}{}{sequence}{spread}{cuts}{twice}{test}", String::from_iter(flags))
     }
 }
 

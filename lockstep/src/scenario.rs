@@ -60,6 +60,8 @@ pub(crate) struct Scenario {
     pub(crate) wants_sequence: bool,
     /// Whether nodes may run the last release, which orders pipelines by default only if it has runs.
     has_release: bool,
+    /// Every outage is a power cut. The settings then name the default storage, which the nodes are not told.
+    pub(crate) cuts_power: bool,
     pub(crate) workloads: Vec<Workload>,
     pub(crate) settings: BTreeMap<&'static str, &'static str>,
     pub(crate) turns: TurnHabits,
@@ -124,12 +126,17 @@ impl Scenario {
             settings
                 .extend((chance.one_in(3) && nodes > 1 && !options.sequence).then_some(("ordered-pipelines", "no")));
         }
+        if options.power_cuts {
+            settings.retain(|name, _| !["maxmemory", "maxmemory-policy"].contains(name));
+            settings.extend([("backend", "file"), ("fsync", "always")]);
+        }
         Scenario {
+            cuts_power: options.power_cuts,
             wants_sequence: options.sequence && nodes > 1,
             has_release,
             nodes,
             cores,
-            events: options.events.unwrap_or(events),
+            events: options.events.unwrap_or(if options.power_cuts { Events::Faults } else { events }),
             workloads,
             settings,
             turns,
@@ -195,6 +202,7 @@ impl Scenario {
         let fixed = fixed.chain([("backend", "memory-sharded")]);
         let given = overrides.iter().map(|it| it.split_once('=').unwrap_or((it, "yes")));
         flags.extend(fixed.chain(self.settings.clone()).map(|(name, value)| (name, value.to_owned())));
+        flags.retain(|name, _| !self.cuts_power || !["backend", "fsync"].contains(name));
         flags.extend(given.map(|(name, value)| (name, value.to_owned())));
         flags.iter().map(|(name, value)| format!("--{name}={value}")).collect()
     }

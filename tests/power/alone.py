@@ -33,6 +33,7 @@ from cuts import (
     Refusal,
     free_ports,
     interval,
+    storage_flags,
     until,
 )
 
@@ -203,7 +204,7 @@ class Run:
 
 
 def judge_all(arguments: argparse.Namespace, folder: Path, cleanup: contextlib.ExitStack) -> int:
-    command = [arguments.node, "--backend", "file", "--cores", "2", "--oversubscribe", "--fsync", arguments.fsync]
+    command = [arguments.node, "--cores", "2", "--oversubscribe", *storage_flags(arguments.fsync)]
     # Learning might bring the keys of the transfers to one core.
     command += ["--shards", str(SHARDS), "--http", "none", "--together-learning=false"]
     file = folder / "disk.img"

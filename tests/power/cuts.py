@@ -427,8 +427,13 @@ def interval(text: str) -> float | None:
     return None
 
 
+def storage_flags(fsync: str) -> list[str]:
+    """None for always: a node with a directory must need no flag to keep what it has acknowledged."""
+    return [] if fsync == "always" else ["--fsync", fsync]
+
+
 def judge_all(arguments: argparse.Namespace, folder: Path, cleanup: contextlib.ExitStack) -> int:
-    command = [arguments.node, "--backend", "file", "--cores", "1", "--fsync", arguments.fsync]
+    command = [arguments.node, "--cores", "1", *storage_flags(arguments.fsync)]
     command += ["--shards", str(SHARDS), "--http", "none"]
     ports, nodes = free_ports(6), []
     for at in range(3):

@@ -29,6 +29,9 @@ pub(super) enum Outage {
 impl Outage {
     pub(super) fn draw(fleet: &Fleet, chance: &mut Chance) -> Option<Outage> {
         let (scenario, has_spare) = (&fleet.stage.scenario, fleet.members().len() > 2);
+        if scenario.cuts_power {
+            return Some(chance.pick(&[Self::PowerCut, Self::PowerCutOfAll]));
+        }
         let weights = [
             (Self::Kill, 4, has_spare || scenario.is_on_disk()),
             (Self::KillOfAll, 1, scenario.is_on_disk()),
