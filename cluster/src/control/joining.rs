@@ -14,7 +14,7 @@ use gridkv_engine::Millis;
 use super::events::{ClusterEvent, ControlOutput};
 use super::life::{OwnLife, SILENT_MS};
 use super::message::{Body, Sender, Ticket};
-use super::old_members::{ClusterCall, OldMembers};
+use super::old_members::{ClusterCall, LISTEN_MS, OldMembers};
 use super::settings::{NewCluster, Start};
 use crate::founding::{DoubtfulSeeds, Founding, FoundingHello, FoundingOutput, Instance};
 use crate::ids::Now;
@@ -395,9 +395,16 @@ impl Joining {
             return Some(JoinRound::Found(*new));
         }
         self.rounds += 1;
+        // A former member with nobody to ask need not wait for an answer. But its directory may be from before others
+        // joined, so it listens for them once, if it has a port.
+        let is_alone = life.map().is_some() && self.heard_at == 0 && self.addresses(life).is_empty();
+        let listens = is_alone && self.rounds == 1 && life.about().peer.port() != 0;
+        if listens {
+            self.join_at = Some(now.mono + LISTEN_MS);
+        }
         Some(JoinRound::Ask {
             is_overdue: u64::from(self.rounds) * JOIN_MS >= SILENT_MS,
-            proposes: life.map().is_some() && self.rounds > JOIN_ALONE,
+            proposes: life.map().is_some() && self.rounds > JOIN_ALONE || is_alone && !listens,
         })
     }
 

@@ -1,6 +1,7 @@
 //! Voters on disk that restart, with their last directory or with an older one.
 
 use super::*;
+use crate::control::old_members::LISTEN_MS;
 use crate::map::{NodeStorage, ReplicationMode};
 use crate::planted::Bug;
 
@@ -28,6 +29,20 @@ pub(super) fn on_disk() -> World {
 
 pub(super) fn is_member(world: &World, n: u16) -> bool {
     world.nodes[&peer(n)].me() != NodeNo(0)
+}
+
+#[test]
+fn a_lone_node_restarts_at_once_or_listens_briefly_if_it_has_a_port() {
+    for (port, waits) in [(0, 0), (peer(1).port(), LISTEN_MS)] {
+        let (mut world, at) = (World::default(), SocketAddr::new(peer(1).ip(), port));
+        for (boot, storage) in [(1, NodeStorage::EmptyDisk), (2, NodeStorage::UsedDisk)] {
+            let began = world.now;
+            world.start_as(Candidate { storage, peer: at, ..candidate(1, boot) }, founder());
+            assert!(world.run_until(5_000, |world| world.nodes[&at].me() != NodeNo(0)));
+            assert!(boot == 1 || (waits..waits + 50).contains(&(world.now - began)), "{} ms", world.now - began);
+            world.run_until(1_000, |_| false);
+        }
+    }
 }
 
 /// Node 3 returns with the directory of its last life but one, while node 2 is dead. Returns after how long it votes.
