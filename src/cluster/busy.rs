@@ -109,6 +109,11 @@ impl BusyBoard {
         }
     }
 
+    /// Lets go of the socket. Handles keep this board after their node has ended, and the next node needs the port.
+    pub(crate) fn close_socket(&self) {
+        self.sender.store(None);
+    }
+
     /// Has heartbeats go to the other members of this map, and to these seeds.
     pub(crate) fn on_map(&self, map: &Map, me: NodeNo, seeds: &[SocketAddr]) {
         self.audience.store(BusyNotice::of_member(map, me).map(Arc::new));

@@ -264,7 +264,7 @@ pub(crate) fn watch(pulses: &[Arc<Pulse>], board: &BusyBoard, ended: &flume::Rec
             wait = wait.min(*again - now);
         }
         if let Err(flume::RecvTimeoutError::Disconnected) = ended.recv_timeout(Duration::from_millis(wait.max(1))) {
-            return;
+            return board.close_socket();
         }
     }
 }
