@@ -11,6 +11,7 @@
 
 use std::time::Duration;
 
+use gridkv_cluster::health::MemberTrouble;
 use gridkv_cluster::map::Placement;
 
 use crate::cluster::NodeView;
@@ -88,16 +89,26 @@ pub(crate) async fn look(core: &CoreRc) -> bool {
     let (lives, returning): (Vec<_>, Vec<_>) = each_core(core, adopted).await.into_iter().flatten().unzip();
     // A core knows what its copies are worth only when it has adopted this life.
     let seen = seen.filter(|(view, _)| !serves_nothing(view) && lives.iter().all(|life| *life == view.me));
-    let ready = seen.and_then(|(view, member_for)| {
+    let ready = seen.as_ref().and_then(|(view, member_for)| {
         // A copy that is back from disk cannot stand in for another one until it has caught up.
         let behind = if view.map.repairs_disks() { returning.iter().sum() } else { 0 };
-        readiness(&view, member_for, going_on).map(|facts| Readiness { filling: facts.filling + behind, ..facts })
+        readiness(view, *member_for, going_on).map(|facts| Readiness { filling: facts.filling + behind, ..facts })
     });
-    let ready = ready.is_some_and(Readiness::is_ready);
+    let mut ready = ready.is_some_and(Readiness::is_ready);
+    if let Some((view, member_for)) = seen.filter(|_| ready && !core.topology.lifecycle.is_ready()) {
+        ready = member_for >= READY_PATIENCE || do_all_answer(core, &view).await;
+    }
     if ready && core.topology.lifecycle.set_ready() {
         tracing::info!("this node is ready for traffic");
     }
     core.topology.lifecycle.is_ready()
+}
+
+/// Whether the other members in reach are really there. One that has vanished without closing its links counts as alive
+/// for some seconds, with its copies and its vote.
+async fn do_all_answer(core: &CoreRc, view: &NodeView) -> bool {
+    let is_silent = |&(trouble, node): &_| trouble == MemberTrouble::Silent && node != view.me;
+    view.alive.len() == 1 || !health::verdict(core, view).await.troubles.iter().any(is_silent)
 }
 
 /// The answer of `/readyz`: whether this node is ready, and the members' reports do not speak against it.

@@ -411,3 +411,12 @@ fn the_next_node_may_be_killed_as_soon_as_a_restarted_one_is_ready() {
     }
     assert_has_the_keys(&nodes, 2);
 }
+
+/// The old node is frozen, so its links stay open. It still counts as alive when its successor joins.
+#[test]
+fn the_successor_of_a_node_that_has_vanished_is_ready_only_with_its_copies_and_its_vote() {
+    let nodes = with_first_node(3, &[]);
+    nodes.nodes[2].signal(libc::SIGSTOP);
+    let status = Member::new(&[]).without_dir().start(&[&nodes.members[0]]).status();
+    assert!(status["here"]["copies"] == 32 && status["failures_tolerated"] == 1, "{status}");
+}

@@ -5,8 +5,7 @@
 use std::collections::BTreeSet;
 
 use crate::ids::NodeNo;
-use crate::map::{Map, Placement, Replica, Stage, Standing};
-use crate::planner;
+use crate::map::{Map, Member, Placement, Replica, Stage, Standing};
 use crate::quorum::{Level, QuorumStanding, Quorums, Tally};
 
 /// A map, and the nodes in reach.
@@ -69,13 +68,31 @@ impl ShardReach<'_> {
     /// Whether nodes in reach are about to get votes, without which the cluster cannot bear the loss of each of them.
     /// False if they are too few for that.
     pub fn awaits_votes(self) -> bool {
-        planner::lacks_spare_vote(self.map, self.alive)
+        let ShardReach { map, alive } = self;
+        let is_short = |group: &[NodeNo]| map.spare_votes(group, |no| alive.contains(&no)).unwrap_or(0) == 0;
+        let is_changing = !map.next_voters.is_empty();
+        if !(is_short(&map.voters) || is_changing && is_short(&map.next_voters)) {
+            return false;
+        }
+        let holders = map.holders();
+        let can_vote = |member: &&Member| holders.contains(&member.no) || map.voters.contains(&member.seat);
+        self.staying().filter(can_vote).count() >= 3 && (is_changing || !self.keeps_absent_voters())
+    }
+
+    /// Whether voters that are down keep their seats. On disk each returns with its vote. Without a node to take that,
+    /// fewer voters would only depend on fewer disks.
+    pub(crate) fn keeps_absent_voters(self) -> bool {
+        self.map.repairs_disks() && self.map.remembering().count() <= self.map.voters.len()
+    }
+
+    /// The members in reach that are not drained.
+    fn staying(&self) -> impl Iterator<Item = &Member> {
+        self.map.present().filter(|member| member.standing == Standing::Up && self.alive.contains(&member.no))
     }
 
     /// Whether a shard is about to get a copy that it lacks. The copies of nodes out of reach are not waited for.
     pub fn awaits_copies(self) -> bool {
-        let nodes = self.map.present().filter(|m| m.standing == Standing::Up && self.alive.contains(&m.no)).count();
-        let wanted = nodes.min(self.map.quorums.n.into());
+        let wanted = self.staying().count().min(self.map.quorums.n.into());
         let is_in_reach = |placement: &&Placement| placement.replicas.iter().all(|r| self.alive.contains(&r.node));
         self.map.placements.iter().filter(is_in_reach).any(|placement| self.serving(placement) < wanted)
     }

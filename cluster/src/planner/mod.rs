@@ -54,7 +54,6 @@ pub(crate) use self::primaries::PrimaryCounts;
 use self::primaries::{Primaries, can_promote};
 use self::spread::spread_orderers;
 use self::stopping::{Departures, Farewells, drained, is_completing, is_there, needs, spared};
-pub(crate) use self::voters::lacks_spare_vote;
 use self::voters::voters;
 use crate::health::Hindrance;
 use crate::ids::NodeNo;

@@ -2,11 +2,10 @@
 //!
 //! Not here: how the voters change without a moment of two majorities (the register).
 
-use std::collections::BTreeSet;
-
 use gridkv_engine::Millis;
 
 use super::{PlannerView, decides_without};
+use crate::health::ShardReach;
 use crate::ids::NodeNo;
 use crate::map::{Map, MapChange, Member, Standing};
 
@@ -34,7 +33,7 @@ pub(super) fn voters(now: Millis, map: &Map, view: &PlannerView, spared: &[NodeN
     let goes = |m: &Member| view.leaving.get(&m.no).is_some_and(|&returns| !returns || !keeps_vote(m.no));
     // A voter that is down is waited for, unless other nodes have taken all its places.
     let is_replaced = |m: &Member| m.standing == Standing::Up && !map.placements.iter().any(|p| p.names(m.no));
-    let is_awaited = awaits_absent_voters(map);
+    let is_awaited = ShardReach { map, alive: &view.alive }.keeps_absent_voters();
     let is_missed = |m: &Member| {
         view.down_since.get(&m.no).is_some_and(|&since| since + VOTER_AWAY_MS <= now && !is_awaited || is_replaced(m))
     };
@@ -109,25 +108,6 @@ pub(super) fn voters(now: Millis, map: &Map, view: &PlannerView, spared: &[NodeN
     let mut present = map.voters.clone();
     present.sort();
     (seats != present).then_some(MapChange::Voters(seats))
-}
-
-/// Whether voters that are down keep their seats. On disk each returns with its vote. Without a node to take that,
-/// fewer voters would only depend on fewer disks.
-fn awaits_absent_voters(map: &Map) -> bool {
-    map.repairs_disks() && map.remembering().count() <= map.voters.len()
-}
-
-/// Whether the loss of one of these live members could leave too few voters, and [`voters`] is about to mend that.
-/// Fewer than three nodes can never bear a loss.
-pub(crate) fn lacks_spare_vote(map: &Map, alive: &BTreeSet<NodeNo>) -> bool {
-    let is_short = |group: &Vec<NodeNo>| map.spare_votes(group, |no| alive.contains(&no)).unwrap_or(0) == 0;
-    if !is_short(&map.voters) && (map.next_voters.is_empty() || !is_short(&map.next_voters)) {
-        return false;
-    }
-    let holders = map.holders();
-    let can_vote = |m: &&Member| holders.contains(&m.no) || map.voters.contains(&m.seat);
-    let nodes = map.present().filter(|m| m.standing == Standing::Up && alive.contains(&m.no)).filter(can_vote).count();
-    nodes >= 3 && !(awaits_absent_voters(map) && map.next_voters.is_empty())
 }
 
 /// Gives each free seat to the first of the `others` whose zone has the fewest seats.
