@@ -1077,7 +1077,8 @@ pub(crate) fn settings(
     about: Candidate,
 ) -> ControlSettings {
     // No old member knows a port that the system has just chosen, and no cluster admits a new node with data.
-    let may_return = config.peer_listen.port() != 0 && about.storage != NodeStorage::UsedDisk;
+    let has_known_port = config.has_peer_port && config.peer_listen.port() != 0;
+    let may_return = has_known_port && about.storage != NodeStorage::UsedDisk;
     let start = match start {
         Start::Found(new) if may_return => Start::FoundOrReturn(new),
         start => start,
