@@ -9,7 +9,7 @@
 //! | a run | short calls: on a node that is alone, and reads in a cluster with a sequencer |
 //! | a transaction | any |
 //!
-//! Where the node runs `MSET` in parts, so do these calls.
+//! Where the settings ask for `MSET` in parts, these calls go in parts, too.
 
 use std::borrow::Cow;
 
@@ -17,8 +17,9 @@ use bytes::Bytes;
 use gridkv_engine::command::CommandId;
 use gridkv_engine::database::Database;
 use gridkv_net::frame::{Batch, FrameHead};
+use gridkv_net::mesh::CoreId;
+use gridkv_net::request::Request;
 use gridkv_net::request::packed::Packer;
-use gridkv_net::request::{Request, ShardSharing};
 use gridkv_net::resp::Protocol;
 use gridkv_net::session::run_limits;
 
@@ -29,8 +30,8 @@ use super::transaction::read_exec;
 use super::{check_key, check_value};
 use crate::clients::Caller;
 use crate::coordinate::run_as_one_step;
-use crate::cores::spawn_counted;
 use crate::cores::topology::Topology;
+use crate::cores::{CoreRc, spawn_counted};
 use crate::data::replies::OwnedReply;
 use crate::data::sequenced::CallRun;
 use crate::data::{LOCAL, buffers};
@@ -81,12 +82,20 @@ impl<'k> NamedKeys<'k> {
     }
 }
 
-/// Whether the node runs commands like `MSET` in parts.
-fn splits(topology: &Topology) -> bool {
+/// Whether the settings ask for commands like `MSET` in parts. `None` if the cluster has no transactions over several
+/// shards: then [`allows_parts`] tells.
+fn asks_for_parts(topology: &Topology) -> Option<bool> {
     match topology.flushes.is_shared() {
-        true => !topology.owners.is_all_atomic(ShardSharing::Unordered),
-        false => topology.owners.splits_commands(),
+        false => Some(topology.owners.splits_commands()),
+        true if topology.owners.together.is_loose() => Some(true),
+        true => topology.owners.spans().then_some(false),
     }
+}
+
+/// Whether a call over several shards of such a cluster goes in parts. Otherwise it is refused.
+fn allows_parts(core: &CoreRc) -> bool {
+    let state = core.state.borrow();
+    state.settings.is_leaderless || !state.settings.config.limits.refuse_parts
 }
 
 /// The replies of a run, in the order of its requests.
@@ -119,12 +128,12 @@ impl GridKv {
     /// too, where `MGET` does: in a leaderless cluster, with the rule `loose`, and with `split_commands`.
     ///
     /// # Errors
-    /// For the whole call, those of [`GridKv::get`], and [`Error::Reply`] beyond the limits. A key that holds a
-    /// collection has its own error, in the answer.
+    /// For the whole call, those of [`GridKv::get`], [`Error::Reply`] beyond the limits, and [`Error::CrossShard`]
+    /// where a transaction would get it. A key that holds a collection has its own error, in the answer.
     pub async fn get_many<K: AsRef<[u8]>>(&self, keys: &[K]) -> Result<Values, Error> {
         let (topology, named) = (self.topology(), NamedKeys::new(&self.names(), keys.iter().map(AsRef::as_ref))?);
         let located: Vec<OwnedKey<'_>> = named.inner.iter().map(|key| self.locate(key)).collect();
-        if keys.len() <= 1 || splits(topology) {
+        if keys.len() <= 1 || self.splits().await? {
             return self.read_by_core(&located).await;
         }
         // A key that moves, or that other nodes hold, takes a way of its own.
@@ -149,13 +158,15 @@ impl GridKv {
     /// in parts (see [`GridKv::get_many`]), so does this call. Only then can a pair have an error of its own.
     ///
     /// # Errors
-    /// For the whole call, those of [`GridKv::set`], and [`Error::Reply`] beyond the limits.
+    /// For the whole call, those of [`GridKv::set`] and of [`GridKv::get_many`].
     pub async fn set_many<K: AsRef<[u8]>, V: AsRef<[u8]>>(
         &self,
         pairs: &[(K, V)],
     ) -> Result<Vec<Result<(), Error>>, Error> {
-        if pairs.len() <= 1 || splits(self.topology()) {
-            return alone_or_each(self.set_many_in_parts(pairs).await?, self.topology());
+        if self.splits().await? {
+            return self.set_many_in_parts(pairs).await;
+        } else if pairs.len() <= 1 {
+            return as_whole(self.set_many_in_parts(pairs).await?);
         }
         let values = Vec::from_iter(pairs.iter().map(|(_, value)| value.as_ref()));
         values.iter().try_for_each(|value| check_value(value))?;
@@ -176,8 +187,10 @@ impl GridKv {
     /// # Errors
     /// As [`GridKv::set_many`].
     pub async fn delete_many<K: AsRef<[u8]>>(&self, keys: &[K]) -> Result<Vec<Result<bool, Error>>, Error> {
-        if keys.len() <= 1 || splits(self.topology()) {
-            return alone_or_each(self.delete_many_in_parts(keys).await?, self.topology());
+        if self.splits().await? {
+            return self.delete_many_in_parts(keys).await;
+        } else if keys.len() <= 1 {
+            return as_whole(self.delete_many_in_parts(keys).await?);
         }
         let named = NamedKeys::new(&self.names(), keys.iter().map(AsRef::as_ref))?;
         let replies = match self.try_as_run(&named, KeyWork::Delete).await? {
@@ -223,6 +236,14 @@ impl GridKv {
         let batches =
             self.group(keys.iter().map(AsRef::as_ref), |head, key, batch| Request::Delete(key).write(head, batch))?;
         self.collect(batches, keys.len(), |reply| Ok(reply.integer()? != 0)).await
+    }
+
+    /// Whether the calls for many keys go in parts.
+    async fn splits(&self) -> Result<bool, Error> {
+        match asks_for_parts(self.topology()) {
+            Some(splits) => Ok(splits),
+            None => self.lead_on(CoreId(0), async |core| allows_parts(&core)).await,
+        }
     }
 
     /// `None` if nothing was done.
@@ -287,11 +308,8 @@ impl GridKv {
 }
 
 /// The error of a single key is that of its whole call, as it would be beside other keys.
-fn alone_or_each<T>(results: Vec<Result<T, Error>>, topology: &Topology) -> Result<Vec<Result<T, Error>>, Error> {
-    match &results[..] {
-        [Err(error)] if !splits(topology) => Err(error.clone()),
-        _ => Ok(results),
-    }
+fn as_whole<T>(results: Vec<Result<T, Error>>) -> Result<Vec<Result<T, Error>>, Error> {
+    results.into_iter().map(|result| result.map(Ok)).collect()
 }
 
 impl CoreHandle {
@@ -301,7 +319,8 @@ impl CoreHandle {
     /// The same.
     pub async fn get_many<K: AsRef<[u8]>>(&self, keys: &[K]) -> Result<Values, Error> {
         let core = self.core();
-        if keys.len() <= 1 || splits(&core.topology) || self.reads_at_once(keys) {
+        let splits = asks_for_parts(&core.topology).unwrap_or_else(|| allows_parts(core));
+        if keys.len() <= 1 || splits || self.reads_at_once(keys) {
             return self.get_many_in_parts(keys).await;
         }
         let named = NamedKeys::new(&self.names(), keys.iter().map(AsRef::as_ref))?;

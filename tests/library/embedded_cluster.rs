@@ -113,13 +113,17 @@ fn what_one_node_writes_the_others_read() {
         // A batch may have more requests than a core can run at once.
         let keys: Vec<String> = (0..17_000).map(|key| format!("many:{key}")).collect();
         let pairs: Vec<_> = keys.iter().map(|key| (key, key)).collect();
-        assert!(nodes[0].set_many(&pairs).await.unwrap().iter().all(Result::is_ok));
-        let many = nodes[1].get_many(&keys).await.unwrap();
+        assert!(nodes[0].set_many_in_parts(&pairs).await.unwrap().iter().all(Result::is_ok));
+        let many = nodes[1].get_many_in_parts(&keys).await.unwrap();
         assert!(keys.iter().enumerate().all(|(at, key)| many.get(at) == Some(key.as_bytes())));
         let wanted = keys.clone();
-        let many = nodes[2].on_core(0, |handle| async move { handle.get_many(&wanted).await }).await.unwrap().unwrap();
+        let many = nodes[2]
+            .on_core(0, |handle| async move { handle.get_many_in_parts(&wanted).await })
+            .await
+            .unwrap()
+            .unwrap();
         assert!(keys.iter().enumerate().all(|(at, key)| many.get(at) == Some(key.as_bytes())));
-        assert!(nodes[2].delete_many(&keys).await.unwrap().iter().all(|said| matches!(said, Ok(true))));
+        assert!(nodes[2].delete_many_in_parts(&keys).await.unwrap().iter().all(|said| matches!(said, Ok(true))));
         // Levels.
         nodes[0].set_with("all", "three", SetOptions::new().level(Level::All)).await.unwrap();
         for node in &nodes {

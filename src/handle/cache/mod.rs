@@ -245,7 +245,7 @@ impl GridKv {
     /// `None` if a value that is checked has become outdated, or has no stamp.
     async fn read_group(&self, keys: &[OwnedKey<'_>], check: StampCheck) -> Result<Option<Values>, Error> {
         let mut values = Values::missing(keys.len());
-        let (mut hits, mut kept, mut parts) = (Vec::new(), Vec::new(), Vec::<GroupPart<'_>>::new());
+        let (mut hits, mut stamped, mut parts) = (Vec::new(), Vec::new(), Vec::<GroupPart<'_>>::new());
         let mut part_of = vec![None; self.cores()];
         for (index, &key) in keys.iter().enumerate() {
             let (core, hash, bytes) = key;
@@ -267,14 +267,15 @@ impl GridKv {
                     });
                     let head = FrameHead { conn: LOCAL, hash: hash.0, index: index as u32, ..FrameHead::default() };
                     parts[at].requests.push_key(&head, bytes);
-                    if keep {
-                        kept.push((index, at, parts[at].watched.len()));
+                    if keep || check == StampCheck::All {
+                        stamped.push((index, (at, parts[at].watched.len()), keep));
                         parts[at].watched.push((hash, bytes));
                     }
                 }
             }
         }
-        if check == StampCheck::All && hits.len() + kept.len() < keys.len() {
+        // The cache is off, or its stamps serve no such read, or all keys are new to it.
+        if check == StampCheck::All && hits.is_empty() && !stamped.iter().any(|(.., keep)| *keep) {
             parts.into_iter().for_each(|part| buffers::keep(part.requests));
             return Ok(None);
         }
@@ -296,9 +297,9 @@ impl GridKv {
         }
         let (replies, stamps): (Vec<_>, Vec<_>) = self.hop_all(parts, None).await?.into_iter().unzip();
         replies.into_iter().for_each(|replies| place_all(&mut values, replies));
-        for (index, part, watch) in kept {
+        for (index, (part, watch), keep) in stamped {
             let (key @ (core, hash, _), stamp) = (keys[index], stamps[part].get(watch).copied().flatten());
-            if !values.has_failed(index) {
+            if keep && !values.has_failed(index) {
                 self.keep(key, stamp, knowledge(values.get(index)));
             }
             if check == StampCheck::All {
