@@ -14,7 +14,7 @@
 //! | `round` | how one core runs several works in a row |
 //! | `alone` | the [`Coordination`] of a node that is alone, within one core |
 //! | `primary` | that of a cluster, within one shard |
-//! | `runs` | how a run of the application gets to the cores or to a sequencer, and a run within one shard to its core |
+//! | `runs` | where a run of the application goes, and how a run within one shard gets to its core |
 //! | `barriers` | how reads at level `one` come to show what a sequencer has answered |
 //! | `copies` | when a core of a cluster answers reads from its own copies |
 //! | `leased` | how read-only scripts and their like borrow the keys of those copies, under leases |

@@ -12,7 +12,6 @@ use super::barriers::{await_copies, copies_may_lag};
 use super::spanning::ShardHost;
 use super::work::has_sequencer;
 use crate::cluster::requests::{CarriedRun, RUN_REPLY_LOST, ShareKind, keys_of_run};
-use crate::config::PipelineOrder;
 use crate::cores::{CoreRc, spawn_counted};
 use crate::data::atomic::WorkError;
 use crate::data::calls::CallParcel;
@@ -38,13 +37,7 @@ pub(crate) fn first_refusal(replies: &Batch) -> Option<(u32, RunRefusal)> {
 
 /// Runs the next calls of a pipeline. It fails only if the node has closed.
 pub(crate) async fn run_in_order(core: &CoreRc, mut run: CallRun) -> Result<RunOutcome, Error> {
-    let is_ordered = {
-        let state = core.state.borrow();
-        match state.settings.config.limits.order() {
-            PipelineOrder::Auto => state.solo || !state.settings.is_leaderless,
-            order => order == PipelineOrder::On,
-        }
-    };
+    let is_ordered = core.state.borrow().orders_calls();
     if is_ordered { send(core, &mut run).await.ok_or(Error::Closed) } else { Ok(RunOutcome::Unordered) }
 }
 

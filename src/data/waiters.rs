@@ -13,6 +13,12 @@ use crate::Error;
 use crate::data::replies::{OwnedReply, ReplySink};
 use crate::data::values::Values;
 
+/// Whether a `conn` is [`LOCAL`](super::LOCAL), or that of a run of the application. No connection has the highest bit.
+#[inline(always)]
+pub(crate) fn is_of_application(conn: u64) -> bool {
+    conn.cast_signed() < 0
+}
+
 #[derive(Debug)]
 enum WaiterSlot {
     Free { next: u32 },

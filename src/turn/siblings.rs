@@ -15,7 +15,7 @@ use crate::cores::Core;
 use crate::data::blocked::is_attempt;
 use crate::data::gathered::{SiblingBatches, TakenBatch};
 use crate::data::pace::TurnPace;
-use crate::data::sequenced::is_of_application;
+use crate::data::waiters::is_of_application;
 use crate::data::{CoreState, LOCAL};
 
 /// Most batches of one sibling served per turn.

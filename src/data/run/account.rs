@@ -23,7 +23,7 @@ use gridkv_net::request::{AccessRefusal, CallEnd, PartedCall};
 
 use crate::clock::unix_ms;
 use crate::config::settings::Settings;
-use crate::data::sequenced::is_of_application;
+use crate::data::waiters::is_of_application;
 use crate::metrics::latency::Monitor;
 use crate::metrics::slowlog::{self, Slowlog};
 use crate::metrics::{CallTime, CoreMetrics, Watch, is_refusal};

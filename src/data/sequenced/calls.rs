@@ -12,17 +12,12 @@ use gridkv_net::request::{KeyPlacement, Request};
 use gridkv_net::sequence::{RunCosts, RunTerms};
 use slab::Slab;
 
+use crate::config::PipelineOrder;
 use crate::data::{CoreState, LOCAL, buffers};
 
 /// The runs of a batch differ in their `conn`. That of the application's has its number above these bits, which are
 /// all set, as in [`LOCAL`]: they name the place of no connection.
 const PLACE_BITS: u32 = 24;
-
-/// Whether a `conn` is [`LOCAL`], or that of a run of the application. No connection has the highest bit.
-#[inline(always)]
-pub(crate) fn is_of_application(conn: u64) -> bool {
-    conn.cast_signed() < 0
-}
 
 /// Calls of the application that take effect in their order.
 pub(crate) struct CallRun {
@@ -78,6 +73,14 @@ impl AwaitedRuns {
 }
 
 impl CoreState {
+    /// Whether the calls of a pipeline take effect in their order, whatever their keys.
+    pub(crate) fn orders_calls(&self) -> bool {
+        match self.settings.config.limits.order() {
+            PipelineOrder::Auto => self.solo || !self.settings.is_leaderless,
+            order => order == PipelineOrder::On,
+        }
+    }
+
     /// Adds a run to this core's next batch, and returns where its replies will arrive. `None` if the core takes no
     /// run at present, or not this one. Nothing is done then.
     pub(crate) fn add_calls(&mut self, run: &CallRun, owners: &KeyPlacement) -> Option<oneshot::Receiver<Batch>> {

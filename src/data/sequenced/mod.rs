@@ -34,7 +34,7 @@ use gridkv_net::sequence::{BatchedRun, RunRefusal, RunSet, SequenceLanes, Sequen
 
 use super::CoreState;
 use calls::AwaitedRuns;
-pub(crate) use calls::{CallRun, is_of_application};
+pub(crate) use calls::CallRun;
 use drafts::SequenceDrafts;
 
 /// This core's part of a batch, from its arrival to its run.
