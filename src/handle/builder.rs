@@ -279,7 +279,7 @@ impl Builder {
     }
 
     /// Peer addresses (`host:port`) of the cluster to join. Without seeds the node founds a cluster, unless its
-    /// directory remembers one.
+    /// directory remembers one, or members of one call its address within 0.35 s. If they call later, it closes.
     pub fn seeds<S: Into<String>>(mut self, seeds: impl IntoIterator<Item = S>) -> Builder {
         self.cluster().seeds = seeds.into_iter().map(Into::into).collect();
         self

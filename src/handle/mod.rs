@@ -243,7 +243,8 @@ impl GridKv {
 
     /// Waits until this node can take client traffic. A node of a cluster is ready when it has all copies that it
     /// should have; a node that stands alone is ready from the start. `/readyz` reports the same. Filling the
-    /// copies can take long: put a timeout around this call if you need one.
+    /// copies can take long: put a timeout around this call if you need one. When it first returns, the next node may
+    /// stop, if the cluster has three nodes or more.
     ///
     /// # Errors
     /// [`Error::Closed`].

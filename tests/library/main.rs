@@ -9,6 +9,7 @@ mod drivers;
 mod embedded;
 mod embedded_cluster;
 mod faults;
+mod first_node;
 mod following;
 mod guarantees;
 mod handles;
