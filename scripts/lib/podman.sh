@@ -112,8 +112,10 @@ unpack_release() {
 
 # expect_private WHAT FOLDER
 expect_private() {
+    local open
     [ -n "$(find "$2" -type f)" ] || die "$1: $2 has no files"
-    [ -z "$(find "$2" -perm /077 -printf '%M %p\n' | tee /dev/stderr)" ] || die "$1: others may use these"
+    open=$(find "$2" -perm /077 -printf '%M %p\n')
+    [ -z "$open" ] || die "$1: others may use these: $open"
     say "  ok  $1"
 }
 

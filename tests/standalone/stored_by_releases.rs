@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use crate::support::resp::{Client, Reply};
-use crate::support::{Node, Scratch, cpus, free_address, node_command, root, until};
+use crate::support::{Node, Scratch, cpus, default_command, free_address, node_command, root, until};
 use serde_json::Value;
 
 /// Values and expiries (0: none) by database and key. A collection has the text of [`value_of`].
@@ -426,15 +426,17 @@ fn places_of_the_backup_tool_are_checked_and_imported() {
     }
 }
 
-/// Starts a node with its ports for clients, these flags and no others.
-fn start_plainly(flags: &[&str]) -> Node {
+/// Begins a node in a copy with its ports for clients, one core, these flags and no other setting.
+fn begin_plainly(copy: &Path, flags: &[&str]) -> Node {
     let (resp, http) = (free_address(), free_address());
-    let mut command = node_command(&["--listen", &resp.to_string(), "--http", &http.to_string(), "--cores", "1"]);
-    command.args(flags).env_clear();
-    let mut node = Node::spawn(command);
+    let own = ["--listen", &resp.to_string(), "--http", &http.to_string(), "--cores", "1"];
+    let mut node = Node::spawn(default_command(copy, &[&own, flags].concat()));
     (node.resp, node.http) = (resp, http);
-    node.until_ready();
     node
+}
+
+fn info_says(node: &Node, line: &str) -> bool {
+    String::from_utf8_lossy(node.connect().call(&["INFO", "everything"]).bytes()).lines().any(|found| found == line)
 }
 
 /// Asserts the password and the settings of a default node, and leaves it open to all.
@@ -450,31 +452,46 @@ fn assert_password_and_drop_it(recording: &Recording, node: &Node, password: &st
     assert_eq!(client.call(&["CONFIG", "SET", "requirepass", ""]), Reply::ok());
 }
 
-/// A release's default node was a cluster of one. It keeps its backend, its mode and its catalog, also through a kill.
+/// A release's default node was a cluster of one with a peer port. It keeps its mode and its catalog, also through a
+/// kill. It is on disk from now on, unless it is told to stay in memory.
 #[test]
-fn default_nodes_open_with_their_flags_and_keep_all_that_they_had() {
+fn default_nodes_open_without_a_peer_port_and_keep_all_that_they_had() {
     for recording in Recording::all("default") {
-        let (copy, mut keys) = (recording.copy(), recording.table("keys"));
-        let (dir, is_on_disk) = (copy.at("dir"), !keys.is_empty());
-        let flags = [&["--dir", &dir][..], &words(&recording.about["flags"])].concat();
-        for is_first_start in [true, false] {
-            let node = start_plainly(&flags);
-            if let Some(password) = recording.about["password"].as_str().filter(|_| is_first_start) {
-                assert_password_and_drop_it(&recording, &node, password);
-            }
-            recording.assert_catalog(&node);
-            assert_keys(&[&node], &keys);
-            let info = String::from_utf8(node.connect().call(&["INFO", "everything"]).bytes().to_vec()).unwrap();
-            assert_eq!(info.contains("aof_enabled:1"), is_on_disk);
-            assert_eq!(info.contains("cluster_enabled:1"), recording.about["is_redis_cluster"]);
-            if is_first_start {
-                assert_eq!(node.connect().call(&["ACL", "SETUSER", "today", "on", ">sesame"]), Reply::ok());
-            }
-            assert_eq!(node.connect().call(&["AUTH", "today", "sesame"]), Reply::ok());
-            write_over(&node, &mut keys);
-            keys.retain(|_, _| is_on_disk);
+        assert_default_node_opens(&recording, &[]);
+        if recording.table("keys").is_empty() {
+            assert_default_node_opens(&recording, &["--backend", "memory"]);
         }
     }
+}
+
+fn assert_default_node_opens(recording: &Recording, backend: &[&str]) {
+    let (copy, mut keys, is_on_disk) = (recording.copy(), recording.table("keys"), backend.is_empty());
+    for is_first_start in [true, false] {
+        let mut node = begin_plainly(&copy, &[&["--dir", "dir"], backend].concat());
+        node.until_ready();
+        if let Some(password) = recording.about["password"].as_str().filter(|_| is_first_start) {
+            assert_password_and_drop_it(recording, &node, password);
+        }
+        recording.assert_catalog(&node);
+        assert_keys(&[&node], &keys);
+        assert_eq!(info_says(&node, "aof_enabled:1"), is_on_disk);
+        assert_eq!(info_says(&node, "cluster_enabled:1"), recording.about["is_redis_cluster"]);
+        assert!(!has_udp_socket(&node), "a peer port has one for gossip");
+        if is_first_start {
+            assert_eq!(node.connect().call(&["ACL", "SETUSER", "today", "on", ">sesame"]), Reply::ok());
+        }
+        assert_eq!(node.connect().call(&["AUTH", "today", "sesame"]), Reply::ok());
+        write_over(&node, &mut keys);
+        keys.retain(|_, _| is_on_disk);
+    }
+}
+
+fn has_udp_socket(node: &Node) -> bool {
+    let table = fs::read_to_string(format!("/proc/{}/net/udp", node.pid())).unwrap();
+    let sockets = table.lines().filter_map(|line| Some(format!("socket:[{}]", line.split_whitespace().nth(9)?)));
+    let sockets = BTreeSet::from_iter(sockets.map(PathBuf::from));
+    let mut open = fs::read_dir(format!("/proc/{}/fd", node.pid())).unwrap().flatten();
+    open.any(|file| fs::read_link(file.path()).is_ok_and(|target| sockets.contains(&target)))
 }
 
 /// Asserts that the change feed goes on from a recorded cursor, with the keys of database 0 that its reader lacked.
@@ -518,8 +535,8 @@ fn assert_clusters_come_back(is_wanted: fn(&str) -> bool) {
         // Without seeds a node that does not understand its files founds a cluster of its own.
         let begin = |member: &Value| {
             let (dir, peer) = (copy.at(member["dir"].as_str().unwrap()), member["peer"].as_str().unwrap());
-            let own = ["--dir", &dir, "--peer-listen", peer, "--cores", "1", "--cluster-timeout", "20s"];
-            Node::begin(&[&own[..], &words(&recording.about["flags"]), &words(&member["flags"])].concat())
+            let own = ["--dir", &dir, "--peer-listen", peer, "--cluster-timeout", "20s"];
+            begin_plainly(&copy, &[&own[..], &words(&recording.about["flags"]), &words(&member["flags"])].concat())
         };
         let start = || {
             let mut nodes: Vec<Node> = members.iter().map(begin).collect();
@@ -550,6 +567,9 @@ fn assert_clusters_come_back(is_wanted: fn(&str) -> bool) {
         }
         nodes.iter().for_each(|node| recording.assert_catalog(node));
         let is_on_disk = !keys.is_empty();
+        for node in &nodes {
+            assert!(info_says(node, "cluster_enabled:1") && info_says(node, "aof_enabled:1") == is_on_disk);
+        }
         write_over(&nodes[1], &mut keys);
         if is_on_disk {
             snapshot(&nodes[0], &copy.at("node0"));
