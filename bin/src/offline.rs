@@ -221,8 +221,8 @@ pub(crate) fn run(order: &DirectoryOrder) -> Result<String, Refusal> {
 
 fn copy_file(name: &str, from: &Path, to: &Path) -> Result<(), Refusal> {
     let path = from.join(name);
-    let role = if name == USERS_FILE { disk::FileRole::Private } else { disk::FileRole::Data };
-    let copied = std::fs::read(&path).and_then(|bytes| disk::replace_file(&to.join(name), &bytes, role));
+    let copied =
+        std::fs::read(&path).and_then(|bytes| disk::replace_file(&to.join(name), &bytes, disk::FileRole::Private));
     copied.map_err(|source| refused(DiskError::Io { what: "copying", path, source }))
 }
 

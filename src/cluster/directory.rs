@@ -122,7 +122,7 @@ impl Directory {
             let (id, remembered) = (NodeId(random), Remembered::default());
             return Ok(Opened { id, boot: wall_ms, remembered, lost_map: None, disk: DiskThread::without_directory() });
         };
-        make_directory(dir, FileRole::Private).map_err(|error| failed(dir, "cannot be created", &error))?;
+        make_directory(dir).map_err(|error| failed(dir, "cannot be created", &error))?;
         let lock = lock(&dir.join(LOCK))?;
         refuse_second_cluster(dir)?;
         let new =

@@ -36,7 +36,7 @@ pub(super) async fn save(core: &CoreRc, bytes: impl FnOnce(&FunctionCatalog) -> 
     let Some(dir) = dir_of(core) else { return Ok(()) };
     let bytes = bytes(&core.topology.scripts.functions.load());
     let (path, is_empty) = (dir.join(FUNCTIONS_FILE), bytes == FunctionCatalog::default().to_bytes());
-    in_thread(move || if is_empty && !path.exists() { Ok(()) } else { replace_file(&path, &bytes, FileRole::Data) })
+    in_thread(move || if is_empty && !path.exists() { Ok(()) } else { replace_file(&path, &bytes, FileRole::Private) })
         .await
 }
 

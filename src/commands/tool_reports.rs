@@ -88,7 +88,7 @@ fn merge_with_file(path: PathBuf, mut reports: ToolReports) -> std::io::Result<T
     let saved = std::fs::read(&path).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default();
     reports.merge(ToolReports::clone(&saved));
     if reports != saved {
-        path.parent().map_or(Ok(()), std::fs::create_dir_all)?;
+        path.parent().map_or(Ok(()), gridkv_engine::disk::make_directory)?;
         replace_file(&path, json!(reports).to_string().as_bytes(), FileRole::Private)?;
     }
     Ok(reports)

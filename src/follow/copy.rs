@@ -116,7 +116,7 @@ impl CopyMark {
     pub(super) fn write(&self, host: &str, port: u16) -> io::Result<()> {
         let Some(dir) = self.dir.get() else { return Ok(()) };
         let path = dir.join(INCOMPLETE_FILE);
-        replace_file(&path, format!("{host} {port}\n").as_bytes(), FileRole::Data).or_else(|_| {
+        replace_file(&path, format!("{host} {port}\n").as_bytes(), FileRole::Private).or_else(|_| {
             // An empty file needs no block of a full disk.
             File::options().append(true).create(true).open(&path)?;
             sync_directory(dir)

@@ -3,7 +3,7 @@
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, symlink};
 use std::os::unix::process::CommandExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::support::resp::Reply;
@@ -159,4 +159,32 @@ fn every_new_name_is_synced_with_its_directory() {
         succeeds(&mut traced(order));
         assert!(synced_names(&trace, &folder) > 0, "{order:?}");
     }
+}
+
+/// The operator has made the directory, and all users can enter it.
+#[test]
+fn only_the_owner_may_use_what_a_node_or_a_restore_makes() {
+    let folder = Folder::new("private");
+    let (dir, restored) = (folder.path("node"), folder.path("restored"));
+    for made in [&dir, &restored] {
+        fs::create_dir(made).unwrap();
+        fs::set_permissions(made, Permissions::from_mode(0o755)).unwrap();
+    }
+    let node = Node::start(&["--cores", "1", "--dir", &dir, "--backend", "tiered", "--maxmemory", "2mb"]);
+    let (mut client, value) = (node.connect(), ".".repeat(16_000));
+    (0..200).for_each(|key| assert_eq!(client.call(&["SET", &key.to_string(), &value]), Reply::ok()));
+    assert_eq!(client.call(&["SAVE"]), Reply::ok());
+    succeeds(&mut node_command(&["admin", "--node", &node.resp.to_string(), "backup", "one"]));
+    drop(node);
+    succeeds(&mut node_command(&["restore", &format!("{dir}/data/backups/one"), &restored]));
+
+    let (mut folders, mut kinds) = (vec![PathBuf::from(dir), restored.into()], Vec::new());
+    while let Some(folder) = folders.pop() {
+        for path in fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()) {
+            assert_eq!(rights(path.to_str().unwrap()).2 & 0o077, 0, "{}", path.display());
+            kinds.extend(path.extension().map(ToOwned::to_owned));
+            folders.extend(path.is_dir().then_some(path));
+        }
+    }
+    assert!(["log", "snapshot", "cold"].iter().all(|kind| kinds.contains(&kind.into())), "{kinds:?}");
 }

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use super::checksum::{read_checked, write_checked};
 use super::names::is_data_name;
-use super::{DataDirectory, DiskError, FileRole, LIST, SHARDS_FILE, lock, make_directory, number_in, sync_directory};
+use super::{DataDirectory, DiskError, LIST, SHARDS_FILE, lock, make_directory, number_in, sync_directory};
 
 const FOLDER: &str = "damaged";
 /// Its name while files are moved there. A start that finds it goes on with that.
@@ -30,7 +30,7 @@ impl DataDirectory {
         let (_lock, moving, first) = (lock(dir)?, dir.join(UNFINISHED), dir.join(FOLDER));
         let later = (2..).map(|number: u32| first.join(number.to_string()));
         let folder = std::iter::once(first.clone()).chain(later).find(|path| !path.exists()).expect("a free number");
-        make_directory(&moving, FileRole::Data).map_err(DiskError::io("making", &moving))?;
+        make_directory(&moving).map_err(DiskError::io("making", &moving))?;
         for name in super::files_in(dir)? {
             if ["layout", "history", LIST, SHARDS_FILE].contains(&name.as_str()) || is_data_name(&name) {
                 let from = dir.join(&name);

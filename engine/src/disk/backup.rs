@@ -117,7 +117,7 @@ impl DataDirectory {
             };
             return Err(DiskError::Layout { path, why: why.to_owned() });
         }
-        make_directory(&path, FileRole::Data).map_err(DiskError::io("making", &path))?;
+        make_directory(&path).map_err(DiskError::io("making", &path))?;
         let linked = match cuts() {
             Some(cuts) => self.link(&path, made, has_history, &cuts),
             None => Err(DiskError::io("making", &path)(io::Error::other("the cores did not agree on a moment"))),
@@ -290,8 +290,7 @@ pub(super) fn copy_small_files(from: &Path, to: &Path) -> Result<(), DiskError> 
         [(SHARDS_FILE, shards), (FUNCTIONS_FILE, read_functions(from)?), (USERS_FILE, read_users(from)?)]
     {
         let (Some(bytes), path) = (bytes, to.join(name)) else { continue };
-        let role = if name == USERS_FILE { FileRole::Private } else { FileRole::Data };
-        replace_file(&path, &bytes, role).map_err(DiskError::io("writing", &path))?;
+        replace_file(&path, &bytes, FileRole::Private).map_err(DiskError::io("writing", &path))?;
     }
     Ok(())
 }
@@ -348,7 +347,7 @@ pub(super) fn listed_files<'a>(path: &Path, list: &'a str) -> Result<Vec<(&'a st
 
 /// Makes a directory that must not have any files yet.
 pub(super) fn make_empty(dir: &Path) -> Result<(), DiskError> {
-    make_directory(dir, FileRole::Data).map_err(DiskError::io("making", dir))?;
+    make_directory(dir).map_err(DiskError::io("making", dir))?;
     let mut files = fs::read_dir(dir).map_err(DiskError::io("reading", dir))?;
     match files.next() {
         Some(_) => Err(DiskError::Layout { path: dir.to_owned(), why: "it is not empty".to_owned() }),

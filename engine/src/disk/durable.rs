@@ -8,7 +8,7 @@
 //!
 //! Not here: logs, snapshots and cold files, which grow while they are open.
 
-use std::fs::{self, DirBuilder, File, Metadata, Permissions};
+use std::fs::{self, DirBuilder, File, Metadata, OpenOptions, Permissions};
 use std::hash::{BuildHasher, RandomState};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
@@ -24,19 +24,18 @@ const MOST_LINKS: usize = 40;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum FileRole {
-    /// A part of a locked data directory. The umask gives a new one its mode.
-    Data,
-    /// A part of a node's own locked directory. Only its owner may read a new one.
+    /// A part of a node's locked directories. Only its owner may read a new one.
     Private,
     /// A file that an operator keeps, such as a secret. Only its owner may read a new one. Several processes may write
     /// it at once, and it may have further names or be a mount point.
     Operator,
 }
 
-impl FileRole {
-    fn mode(self) -> u32 {
-        if self == FileRole::Data { 0o777 } else { 0o700 }
-    }
+/// Opens a file for writing. Only its owner may read one that this makes.
+pub(super) fn private_writer() -> OpenOptions {
+    let mut options = File::options();
+    options.write(true).mode(0o600);
+    options
 }
 
 /// Gives a file new contents, or makes it. Owner, group, mode and access lists stay, and so do symbolic links to it. A
@@ -93,10 +92,10 @@ pub fn create_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
 ///
 /// # Errors
 /// The system's.
-pub fn make_directory(dir: &Path, role: FileRole) -> io::Result<()> {
+pub fn make_directory(dir: &Path) -> io::Result<()> {
     let missing: Vec<&Path> =
         dir.ancestors().take_while(|path| !path.as_os_str().is_empty() && !path.exists()).collect();
-    DirBuilder::new().recursive(true).mode(role.mode()).create(dir)?;
+    DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
     missing.into_iter().try_for_each(|made| sync_directory(directory_of(made)))
 }
 
@@ -155,7 +154,7 @@ impl FileDraft {
             // A crash may have left it.
             let _ = fs::remove_file(&path);
         }
-        let file = File::options().write(true).create_new(true).mode(role.mode() & 0o666).open(&path)?;
+        let file = private_writer().create_new(true).open(&path)?;
         Ok(FileDraft { file, path: path.into() })
     }
 

@@ -144,7 +144,7 @@ impl DataDirectory {
             let mut shared = name.first.max(snapshot.first)..name.end.min(snapshot.end);
             name.age() < snapshot.age() && shared.any(|shard| newest.counts(name, shard))
         };
-        make_directory(folder, FileRole::Data)?;
+        make_directory(folder)?;
         let (mut list, mut bytes) = (FileList::default(), 0);
         for name in names.iter().filter(is_replaced) {
             let link = folder.join(name.to_string());
@@ -153,7 +153,7 @@ impl DataDirectory {
             list.add(*name, len);
             bytes += len;
         }
-        replace_file(&folder.join(LIST), list.text().as_bytes(), FileRole::Data)?;
+        replace_file(&folder.join(LIST), list.text().as_bytes(), FileRole::Private)?;
         Ok(bytes)
     }
 
@@ -190,7 +190,7 @@ impl DataDirectory {
                 let cold = cold_names(&self.dir).map_err(io::Error::other)?.into_iter().map(|name| name.to_string());
                 files.extend(cold.filter(|name| !backup.join(name).exists()).map(|name| self.dir.join(name)));
             }
-            make_directory(&to, FileRole::Data)?;
+            make_directory(&to)?;
             for file in files {
                 match fs::hard_link(&file, to.join(file.file_name().unwrap_or_default())) {
                     Err(error) if error.kind() == io::ErrorKind::NotFound => {}

@@ -466,7 +466,8 @@ impl DataDirectory {
     /// Begins a file under its temporary name. Returns the seed for its checksums, too.
     fn begin(&self, name: &Name) -> Result<(File, u64), DiskError> {
         let path = self.dir.join(name.unfinished());
-        let file = File::create(&path).map_err(DiskError::io("making", &path))?;
+        let file = durable::private_writer().create(true).truncate(true).open(&path);
+        let file = file.map_err(DiskError::io("making", &path))?;
         let head = FileHead { name: *name, keyspace: self.keyspace };
         device::append(&file, &head.to_bytes(), &[]).map_err(DiskError::io("writing", &path))?;
         Ok((file, head.salt()))
@@ -533,7 +534,7 @@ const LIST: &str = "files";
 
 /// Makes or replaces a small file of a data directory.
 fn write_whole(path: &Path, text: &str) -> Result<(), DiskError> {
-    replace_file(path, text.as_bytes(), FileRole::Data).map_err(DiskError::io("writing", path))
+    replace_file(path, text.as_bytes(), FileRole::Private).map_err(DiskError::io("writing", path))
 }
 
 /// Removes a file, unless it is gone already.
@@ -595,9 +596,9 @@ fn number_in(text: &str, name: &str) -> Option<u64> {
 
 /// Creates the directory if it is missing, and locks it.
 fn lock(dir: &Path) -> Result<File, DiskError> {
-    make_directory(dir, FileRole::Data).map_err(DiskError::io("making", dir))?;
+    make_directory(dir).map_err(DiskError::io("making", dir))?;
     let path = dir.join("LOCK");
-    let lock = File::options().create(true).truncate(false).write(true).open(&path);
+    let lock = durable::private_writer().create(true).truncate(false).open(&path);
     let lock = lock.map_err(DiskError::io("opening", &path))?;
     match lock.try_lock() {
         Ok(()) => Ok(lock),

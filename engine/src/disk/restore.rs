@@ -151,7 +151,7 @@ fn open(path: &Path) -> Result<File, DiskError> {
 fn copy(from: &Path, length: Option<u64>, to: &Path, summary: &mut BackupSummary) -> Result<(), DiskError> {
     let file = open(from)?;
     let copied = || {
-        let mut new = File::create(to)?;
+        let mut new = super::durable::private_writer().create(true).truncate(true).open(to)?;
         let bytes = io::copy(&mut file.take(length.unwrap_or(u64::MAX)), &mut new)?;
         new.sync_all()?;
         Ok(bytes)

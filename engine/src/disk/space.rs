@@ -176,7 +176,7 @@ fn held_in(dir: &Path) -> u64 {
 fn resize_reserve(dir: &Path, bytes: u64) -> u64 {
     let held = held_in(dir);
     if bytes != held
-        && let Ok(file) = File::options().write(true).create(true).truncate(false).open(dir.join(RESERVE))
+        && let Ok(file) = super::durable::private_writer().create(true).truncate(false).open(dir.join(RESERVE))
     {
         if bytes < held {
             // Not every file system can free a part of the space behind the end.

@@ -201,7 +201,7 @@ pub(crate) fn move_beside_data(dir: &Path, log: &CatalogLog, data: &Path) -> Res
     let libraries = all.functions.drain(..).filter_map(|text| LibraryRecords::read(text.as_bytes()));
     let functions = FunctionCatalog::of_all(libraries).to_bytes();
     let write = || {
-        make_directory(data, FileRole::Private)?;
+        make_directory(data)?;
         if functions != FunctionCatalog::default().to_bytes() {
             replace_file(&data.join(FUNCTIONS_FILE), &functions, FileRole::Private)?;
         }

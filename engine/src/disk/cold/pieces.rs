@@ -253,7 +253,10 @@ fn write_piece(place: &DataDirectory, file: &mut Option<File>, piece: &ColdPiece
     let file = match file {
         Some(file) => file,
         None => {
-            let made = File::create_new(place.dir().join(piece.name.to_string()))?;
+            let made = crate::disk::durable::private_writer()
+                .read(true)
+                .create_new(true)
+                .open(place.dir().join(piece.name.to_string()))?;
             place.cold.lock().insert(piece.name, 0);
             file.insert(made)
         }
