@@ -567,8 +567,11 @@ fn assert_clusters_come_back(is_wanted: fn(&str) -> bool) {
         }
         nodes.iter().for_each(|node| recording.assert_catalog(node));
         let is_on_disk = !keys.is_empty();
+        // Rules of `together` hide the cluster from its clients.
+        let has_rules = words(&recording.about["flags"]).contains(&"--together") || !recording.about["rules"].is_null();
         for node in &nodes {
-            assert!(info_says(node, "cluster_enabled:1") && info_says(node, "aof_enabled:1") == is_on_disk);
+            assert_eq!(info_says(node, "aof_enabled:1"), is_on_disk);
+            assert!(has_rules || info_says(node, "cluster_enabled:1"), "the cluster has lost its server mode");
         }
         write_over(&nodes[1], &mut keys);
         if is_on_disk {
