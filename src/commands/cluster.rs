@@ -251,7 +251,8 @@ fn routes(view: &NodeView) -> Vec<(Range<u16>, Endpoint<'_>)> {
     routes
 }
 
-/// The shards whose slots `CLUSTER SLOTS` gives to the own port of this core, in order.
+/// The shards whose slots `CLUSTER SLOTS` gives to the port of this core, in order. Without ports of their own, all
+/// cores have the same.
 pub(super) async fn shards_of_port(core: &CoreRc) -> Result<Vec<ShardId>, Refused> {
     let view = on_core(core, 0, view::seen).await.flatten().ok_or(JOINING)?;
     let width = SLOTS / view.map.placements.len() as u16;

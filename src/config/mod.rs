@@ -526,7 +526,8 @@ pub(crate) const REQUEST_OVERHEAD: usize = 1024;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ScanScope {
-    /// `Node` in a cluster that is leaderless or has one copy of each shard, and `Cluster` in any other.
+    /// `Cluster`. But an address for clients of Redis Cluster covers its slots, and a node that has only inherited
+    /// [`ServerMode::Auto`] takes `Node` if its cluster is leaderless or has one copy of each shard.
     #[default]
     Auto,
     /// All keys, each once.

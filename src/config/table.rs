@@ -346,7 +346,7 @@ pub static SETTINGS: &[Setting] = &[
         group: DATA,
         at: Running("scan-scope", |c| Scope(&mut c.scan_scope)),
         help: "What SCAN, KEYS, DBSIZE and RANDOMKEY cover: the whole `cluster`, this `node`, or `auto`",
-        more: "`auto` is `node` in a cluster that is leaderless or has `replicas` = 1. See \
+        more: "`auto` is `cluster`, but an address for clients of Redis Cluster covers its slots. See \
                [CONSISTENCY](CONSISTENCY.md#scans).",
     },
     Setting {

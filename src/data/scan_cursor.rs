@@ -1,7 +1,7 @@
 //! The cursor of `SCAN`: a position in hash space, and whether its walk has promised the whole cluster. Pure.
 //!
 //! ```text
-//!   a stop's number            below 2³²                a walk of one node, or of one core's port
+//!   a stop's number            below 2³²                a walk of one node, or of the slots of a port
 //!   2³² + a stop's number      below 2³³                a walk of the cluster
 //!   2³³ × a mark + one of those  below 10¹⁴             either, after the rules of `together` have changed
 //!   a long cursor              from 2³³ to 2⁵³          a walk of one node, as earlier releases write it

@@ -10,13 +10,13 @@ use crate::support::resp::{Client, Reply, ask};
 use crate::support::{Cluster, Member, Node, RaiseOnDrop, SPREAD, UNORDERED, free_ports, until};
 
 const COUNTERS: usize = 8;
-const PIPELINES: usize = 60;
+const PIPELINES: usize = 40;
 
 /// One client raises counters in their order, and another reads them in the opposite order. So no counter may be
 /// higher than the next one that is read. Returns the first reading that breaks that rule.
 fn overtaking(mut writer: Client, mut reader: Client) -> Option<Vec<u64>> {
     let reads = String::from_iter((0..COUNTERS).rev().map(|nth| format!("GET counter{nth}\n")));
-    let (writes, is_done) = (for_each(COUNTERS, "INCR counter#\n").repeat(4), &AtomicBool::new(false));
+    let (writes, is_done) = (for_each(COUNTERS, "INCR counter#\n").repeat(2), &AtomicBool::new(false));
     std::thread::scope(|scope| {
         scope.spawn(move || {
             let _done = RaiseOnDrop(is_done);

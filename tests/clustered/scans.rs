@@ -104,7 +104,7 @@ fn check_all_commands(nodes: &[Node]) {
 }
 
 /// Asserts that the ports of `CLUSTER SLOTS` have each key once, as soon as the slots stay where they are.
-fn check_core_ports(node: &Node, keys: usize) {
+fn check_masters(node: &Node, keys: usize) {
     let connect = || redis::cluster::ClusterClient::new([format!("redis://{}", node.resp)])?.get_connection();
     until("a cluster client counts each key once", || {
         let mut knowing = connect().unwrap();
@@ -135,13 +135,13 @@ fn until_sum(nodes: &[Node], sum: usize) {
 fn each_of_five_nodes_answers_for_all_unless_it_is_told_otherwise() {
     let Cluster { nodes, .. } = &start(5, true, "--cluster-timeout 20s");
     check_all_commands(nodes);
-    check_core_ports(&nodes[0], 300);
+    check_masters(&nodes[0], 300);
     let (mut wide, mut narrow, clients) = (Walk::default(), Walk::default(), &mut [nodes[0].connect()]);
     assert_eq!(wide.step(&mut clients[0], "COUNT 50"), Ok(false));
     set_scope(nodes, "node");
     assert!(wide.step(&mut clients[0], "COUNT 50").unwrap_err().contains("scan_scope"));
     until_sum(nodes, 900);
-    check_core_ports(&nodes[1], 300);
+    check_masters(&nodes[1], 300);
 
     let own = listed(&mut clients[0], "KEYS *");
     assert_eq!(narrow.step(&mut clients[0], "COUNT 50"), Ok(false));
@@ -152,18 +152,50 @@ fn each_of_five_nodes_answers_for_all_unless_it_is_told_otherwise() {
 }
 
 #[test]
-fn leaderless_nodes_and_single_copies_answer_for_themselves_unless_they_are_told_otherwise() {
+fn leaderless_nodes_and_single_copies_answer_for_all_unless_they_are_told_otherwise() {
     for (count, copies, mode) in [(5, 3, "leaderless"), (2, 1, "leaderless"), (2, 1, "log")] {
         let flags = format!("--cluster-timeout 20s --replicas {copies} --replication {mode}");
         let Cluster { nodes, .. } = &start(count, true, &flags);
         fill(&mut nodes[0].connect(), "first:", 200);
+        until_sum(nodes, 200 * count);
+        check_masters(&nodes[0], 200);
+        set_scope(nodes, "node");
         until_sum(nodes, 200 * copies);
-        check_core_ports(&nodes[0], 200);
+        check_masters(&nodes[0], 200);
         assert_eq!(ask(&mut nodes[1].connect(), "DELPREFIX first:").integer(), 200, "whatever the scope");
         until_sum(nodes, 0);
-        set_scope(nodes, "cluster");
+        set_scope(nodes, "auto");
         check_all_commands(nodes);
     }
+}
+
+#[test]
+fn the_masters_have_each_key_once_for_clients_of_redis_cluster() {
+    for (count, flags) in [(3, "--replicas 3"), (4, "--replicas 3"), (3, "--replication leaderless")] {
+        let cluster = &mut start(count, false, &format!("--cluster-timeout 20s --server-mode auto {flags}"));
+        let all = fill(&mut cluster.nodes[0].connect(), "key:", 200);
+        check_masters(&cluster.nodes[0], 200);
+        until_sum(&cluster.nodes, 200);
+
+        let mut plain = cluster.nodes[1].connect();
+        assert_eq!(ask(&mut plain, "SCANCLUSTER"), Reply::ok());
+        assert_eq!(listed(&mut plain, "KEYS *"), all);
+        assert_eq!(Walk::default().finish(&mut [plain], "COUNT 50"), all);
+        set_scope(&cluster.nodes, "cluster");
+        until_sum(&cluster.nodes, 200 * count);
+        set_scope(&cluster.nodes, "auto");
+
+        cluster.end(count - 1, libc::SIGTERM);
+        cluster.nodes.pop();
+        until("the node has left", || cluster.is_at_rest(count - 1).then_some(()));
+        check_masters(&cluster.nodes[0], 200);
+    }
+}
+
+#[test]
+fn a_plain_client_of_any_default_node_sees_all_keys() {
+    let Cluster { nodes, .. } = &start(2, false, "--cluster-timeout 20s --replicas 1");
+    check_all_commands(nodes);
 }
 
 #[test]

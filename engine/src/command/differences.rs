@@ -109,7 +109,7 @@ const SHARD_BY_SHARD: &str = "blpop brpop blmpop bzpopmin bzpopmax bzmpop xread 
 /// Commands, and how else they differ in a cluster.
 #[rustfmt::skip]
 const IN_A_CLUSTER: &[(&str, &str)] = &[
-    ("scan keys dbsize randomkey", "Cover the whole cluster; in one that is leaderless or has `--replicas 1`, the copies on this node. `--scan-scope` [chooses](CONSISTENCY.md#scans). On a core's own port (`--core-ports`) all but `RANDOMKEY` cover that port's slots."),
+    ("scan keys dbsize randomkey", "Cover the whole cluster, unless `--scan-scope` [chooses otherwise](CONSISTENCY.md#scans). On a port for clients of Redis Cluster (one of `--core-ports`; without those, the client port with `--server-mode auto`), all but `RANDOMKEY` cover that port's slots."),
     ("flushall flushdb", "Empty the whole cluster, [as a rule in one step](CACHE.md#emptying-the-cache); after `-UNKNOWN` some keys may be left. A leaderless cluster refuses them, or with `--replicas 1` empties only the node that gets them."),
     ("exec", "On leaderless replicas the keys are written one by one: a reader may see some before the others."),
     ("rename renamenx", "On leaderless replicas, `-OOM` at the memory limit."),

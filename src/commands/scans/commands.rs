@@ -1,7 +1,8 @@
 //! `SCAN`, `KEYS`, `DBSIZE` and `RANDOMKEY` in a cluster of several nodes.
 //!
-//! On a core's own port the first three cover the slots that `CLUSTER SLOTS` gives to that port. So a client that asks
-//! all ports gets each key once.
+//! On a port for clients of Redis Cluster, the first three cover the slots that `CLUSTER SLOTS` gives to that port. So
+//! a client that asks all masters gets each key once. Such a client sends nothing by which a node could know it, so the
+//! port decides: it is a core's own one, or the common port of a node that was told to serve those clients there.
 
 use gridkv_engine::command::glob;
 use gridkv_engine::command::scan::{MAX_COUNT, Only, ScanOptions};
@@ -18,11 +19,13 @@ use crate::cluster::Level;
 use crate::cluster::requests::level_of;
 use crate::commands::keys::choose;
 use crate::commands::{Answered, Refused, cluster};
+use crate::config::{ScanScope, ServerMode};
 use crate::coordinate::walks;
 use crate::cores::CoreRc;
 use crate::data::choice::KeyChoice;
 use crate::data::scan::KeyPage;
 use crate::data::scan_cursor;
+use crate::users::address::ClientAddress;
 
 /// Neighbouring keys among which `RANDOMKEY` chooses. The first one behind a position would favour those behind gaps.
 const RANDOM_WINDOW: usize = 32;
@@ -65,6 +68,18 @@ pub(crate) fn asks_shards(core: &CoreRc, caller: &Caller) -> bool {
     covers_cluster(core) || (caller.is_at_core || caller.scans_cluster) && core.topology.flushes.is_shared()
 }
 
+/// Whether the caller has come to a port that covers only its slots.
+fn covers_slots(core: &CoreRc, caller: &Caller) -> bool {
+    let config = &core.state.borrow().settings.config;
+    // Plain clients would miss keys. A node may have some if it has only inherited its mode, or if rules make its
+    // common port look like one server.
+    let is_announced =
+        config.server_mode == ServerMode::Auto && config.core_ports == 0 && !core.topology.owners.together.has_rules();
+    let is_at_common_port = matches!(caller.client.addr, ClientAddress::Tcp(_)) && caller.reply_place.is_some();
+    let has_chosen = caller.scans_cluster || config.scan_scope != ScanScope::Auto;
+    caller.is_at_core || is_announced && is_at_common_port && !has_chosen && core.topology.flushes.is_shared()
+}
+
 /// The scan of all that the caller's port covers.
 async fn of_port<'a>(
     core: &'a CoreRc,
@@ -76,7 +91,7 @@ async fn of_port<'a>(
     let mut scan = ShardScan::new(core, &choice, level_of(caller.level));
     if caller.is_at_core && !core.topology.flushes.is_shared() {
         scan.shards = core.state.borrow().store.owned().map(ShardId).collect();
-    } else if caller.is_at_core {
+    } else if covers_slots(core, caller) {
         scan.shards = cluster::shards_of_port(core).await?;
         if !covers_cluster(core) {
             // This node's copy answers, so the other nodes may run an older program.
@@ -89,14 +104,15 @@ async fn of_port<'a>(
 /// `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]`. It ends early when the memory for clients runs short.
 pub(crate) async fn scan(core: &CoreRc, caller: &Caller, args: &[&[u8]], out: &mut dyn Reply) -> Answered {
     let (mark, text) = walks::read_cursor(core, args[1]);
-    let mut from = scan_cursor::read(&text, !caller.is_at_core)?;
+    let is_of_cluster = !covers_slots(core, caller);
+    let mut from = scan_cursor::read(&text, is_of_cluster)?;
     let (options, wanted) = ScanOptions::parse_typed(&args[2..])?;
     let (mut found, mut cursor) = (ListedKeys::default(), 0);
     if options.only != Some(Only::Others) {
         let scan = of_port(core, caller, options.pattern, wanted).await?;
         cursor = loop {
             let next = scan.step(from, options.count, |page| found.take(core, caller, page, Urgency::Ahead)).await?;
-            match scan_cursor::write(&text, next, !caller.is_at_core) {
+            match scan_cursor::write(&text, next, is_of_cluster) {
                 Some(cursor) => break cursor,
                 None => from = next.expect("the end has a cursor"),
             }

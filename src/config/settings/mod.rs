@@ -398,7 +398,9 @@ impl Settings {
     /// Whether scans cover the whole cluster, if it has other nodes.
     pub(crate) fn scans_cluster(&self) -> bool {
         match self.config.scan_scope {
-            ScanScope::Auto => self.has_log && self.is_replicated || self.config.mode() == ServerMode::Standalone,
+            ScanScope::Auto if self.has_log && self.is_replicated => true,
+            // Cluster clients of an earlier release add up the answers of the nodes.
+            ScanScope::Auto => self.config.named_mode().is_some() || self.config.mode() == ServerMode::Standalone,
             scope => scope == ScanScope::Cluster,
         }
     }

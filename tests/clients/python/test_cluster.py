@@ -127,7 +127,7 @@ def test_scan_over_all_nodes_finds_every_key(c):
         for name in names:
             pipe.set(name, "v")
         pipe.execute()
-    assert {name.decode() for name in c.scan_iter("scan:*", count=100)} == names
+    assert sorted(name.decode() for name in c.scan_iter("scan:*", count=100)) == sorted(names)
 
 
 def test_commands_about_the_cluster(c):
