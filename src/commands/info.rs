@@ -24,7 +24,7 @@ use crate::commands::Answered;
 use crate::commands::messages::{INFO_FIELDS, info_counts};
 use crate::commands::transports::{self, TransportUse};
 use crate::config::settings::Settings;
-use crate::config::{SystemMemory, format_size};
+use crate::config::{Fsync, SystemMemory, format_size};
 use crate::cores::CoreRc;
 use crate::cores::gather::each_core;
 use crate::data::atomic::sources::KnownScripts;
@@ -607,6 +607,12 @@ fn keyspace(to: &mut Section<'_>, host: &Host, node: &NodeMetrics, total: &CoreM
 fn gridkv(to: &mut Section<'_>, host: &Host, node: &NodeMetrics, _: &CoreMetrics) {
     to.line("cores", node.cores.len());
     to.line("backend", &host.settings.config.backend);
+    match host.settings.config.data.as_ref().map(|data| data.fsync) {
+        Some(Fsync::Always) => to.line("fsync", "always"),
+        Some(Fsync::Every(interval)) => to.line("fsync", format_args!("{interval:?}")),
+        Some(Fsync::Never) => to.line("fsync", "never"),
+        None => {}
+    }
     to.line("databases", host.settings.databases());
     to.line("proto_max_bulk_len", format_size(host.settings.config.limits.max_value as u64));
     for (core, metrics) in node.cores.iter().enumerate() {

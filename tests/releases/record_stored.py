@@ -825,7 +825,7 @@ def kill_within_batch(_: Release, nodes: list[Node], databases: int = 1) -> dict
         return words
 
     def logged() -> int:
-        return sum(len(log.read_bytes().rstrip(b"\0")) for log in sequencer.directory.glob("data/*.log"))
+        return sum(len(log.read_bytes().rstrip(b"\0~")) for log in sequencer.directory.glob("data/*.log"))
 
     sequencer = sequencer_of(nodes)
     write(b"a")
