@@ -21,6 +21,7 @@ use futures_lite::{Stream, StreamExt, stream};
 use gridkv_engine::command::{self, Flags};
 use gridkv_engine::hash::KeyHash;
 use gridkv_net::frame::{Batch, FrameHead};
+use gridkv_net::mesh::CoreId;
 use gridkv_net::request::{Request, RequestPlan};
 use gridkv_net::resp::Protocol;
 use gridkv_net::session::{BEHIND_OUTAGE, is_outage, run_limits};
@@ -188,7 +189,7 @@ impl GridKv {
     /// ```
     pub fn pipeline(&self, calls: impl IntoIterator<Item = PipelineCall, IntoIter: Send + 'static>) -> Pipeline {
         let calls = Box::new(calls.into_iter().fuse());
-        let (db, slots, way) = (self.clone(), VecDeque::new(), CallWay::InRuns);
+        let (db, slots, way) = (self.clone(), VecDeque::new(), CallWay::Unasked);
         let window = CallWindow { db, calls, slots, bytes: 0, most_calls: FIRST_CALLS, way, is_behind_outage: false };
         let batches = stream::unfold(Box::new(window), async |mut window| Some((window.step().await?, window)));
         Pipeline(batches.flat_map(stream::iter).boxed())
@@ -249,6 +250,8 @@ struct CallWindow {
 /// How the next calls go, by what a core has said about the last run.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum CallWay {
+    /// In runs, unless the order turns out to be off.
+    Unasked,
     InRuns,
     /// So many go alone, before the pipeline looks for a sequencer again.
     OneByOne(usize),
@@ -306,7 +309,7 @@ impl CallWindow {
                 *left -= 1;
                 1
             }
-            CallWay::InRuns | CallWay::OneByOne(_) => self.send_run().await,
+            CallWay::Unasked | CallWay::InRuns | CallWay::OneByOne(_) => self.send_run().await,
         };
         let (batches, sent) = self.write_batches(calls);
         if !sent.is_empty() {
@@ -381,7 +384,7 @@ impl CallWindow {
         let is_fit = sent.len() > 1 && has_layout && db.may_send_run().await;
         let Some(home) = written.or(first).filter(|_| is_fit) else {
             buffers::keep(frames);
-            return 1;
+            return self.calls_without_run().await;
         };
         let run = CallRun { frames, layout, is_whole: false, is_insistent: false };
         self.way = CallWay::InRuns;
@@ -399,6 +402,15 @@ impl CallWindow {
             Err(error) => sent.into_iter().for_each(|at| self.end(at, Err(error.clone()), 0)),
         }
         1
+    }
+
+    /// How many first calls may go if they form no run. Calls that never do would not learn that the order is off.
+    async fn calls_without_run(&mut self) -> usize {
+        if self.way == CallWay::Unasked && self.slots.len() > 1 {
+            let is_ordered = self.db.lead_on(CoreId(0), async |core| core.state.borrow().orders_calls()).await;
+            self.way = if is_ordered == Ok(false) { CallWay::SideBySide } else { CallWay::InRuns };
+        }
+        if self.way == CallWay::SideBySide { self.most_calls } else { 1 }
     }
 
     async fn send(&mut self, batches: Vec<Batch>, sent: Vec<usize>) {
