@@ -5,6 +5,7 @@
 //!
 //! - a member whose setting is `off` says so at once;
 //! - otherwise the leader turns the sequence on, when the cluster suits it and all members have been there for a while.
+//!   A member that runs an earlier release cannot say `off`, so the leader waits until there is none.
 //!
 //! Not here: later choices, which only an operator makes; how the map remembers a choice (`map/sequence.rs`).
 
@@ -13,7 +14,7 @@ use std::collections::BTreeSet;
 use gridkv_engine::Millis;
 
 use crate::ids::NodeNo;
-use crate::map::{Map, MapProposal};
+use crate::map::{LOG_5_VERSION, Map, MapProposal};
 
 /// How long the members have to say `off`. Each looks once a second.
 const VETO_MS: Millis = 3000;
@@ -25,11 +26,20 @@ pub(super) struct SequenceChoice {
     setting: Option<bool>,
     /// Since when this node has seen a cluster without a choice that suits the sequence and lacks no member.
     suits_since: Option<Millis>,
+    /// The present lives whose programs are known to say `off` if that is their setting.
+    able_to_refuse: BTreeSet<NodeNo>,
 }
 
 impl SequenceChoice {
     pub(super) fn new(setting: Option<bool>) -> SequenceChoice {
-        SequenceChoice { setting, suits_since: None }
+        SequenceChoice { setting, suits_since: None, able_to_refuse: BTreeSet::new() }
+    }
+
+    /// The program of this life speaks versions up to `highest`.
+    pub(super) fn on_heard(&mut self, map: &Map, life: NodeNo, highest: u16) {
+        if map.awaits_sequence_choice() && highest >= LOG_5_VERSION && self.able_to_refuse.insert(life) {
+            self.able_to_refuse.retain(|known| map.present().any(|member| member.no == *known));
+        }
     }
 
     /// The choice for the first map of a cluster that this node founds.
@@ -51,7 +61,9 @@ impl SequenceChoice {
         } else if self.setting == Some(false) {
             return Some(MapProposal::FirstSequence(false));
         }
-        let suits = map.obstacle_to_eras().is_none() && map.present().all(|member| alive.contains(&member.no));
+        let could_refuse =
+            |no| alive.contains(&no) && (map.version >= LOG_5_VERSION || self.able_to_refuse.contains(&no));
+        let suits = map.obstacle_to_eras().is_none() && map.present().all(|member| could_refuse(member.no));
         self.suits_since = suits.then(|| suited_since.unwrap_or(now));
         (is_leader && now >= self.suits_since? + VETO_MS).then_some(MapProposal::FirstSequence(true))
     }
@@ -61,7 +73,7 @@ impl SequenceChoice {
 mod tests {
     use super::*;
     use crate::map::testing::three;
-    use crate::map::{HIGHEST_VERSION, LOG_3_VERSION, MapRefusal};
+    use crate::map::{HIGHEST_VERSION, LOG_3_VERSION, LOG_4_VERSION, MapRefusal};
     use crate::quorum::Quorums;
 
     fn upgraded() -> Map {
@@ -82,6 +94,19 @@ mod tests {
         assert_eq!(first_choice(Some(false), &upgraded(), 3, false), Some((0, off)));
         assert_eq!(first_choice(None, &upgraded(), 3, false), None);
         assert_eq!(first_choice(None, &upgraded(), 2, true), None, "the missing member may refuse");
+    }
+
+    #[test]
+    fn the_leader_waits_until_no_member_runs_an_earlier_release() {
+        let (map, all) = (Map { version: LOG_4_VERSION, ..upgraded() }, BTreeSet::from([1, 2, 3].map(NodeNo)));
+        let mut choice = SequenceChoice::new(None);
+        [1, 2].into_iter().for_each(|life| choice.on_heard(&map, NodeNo(life), HIGHEST_VERSION));
+        for (highest, from, proposal) in
+            [(LOG_4_VERSION, 0, None), (HIGHEST_VERSION, 10, Some(MapProposal::FirstSequence(true)))]
+        {
+            choice.on_heard(&map, NodeNo(3), highest);
+            assert_eq!((from..from + 10).find_map(|second| choice.on_tick(1000 * second, &map, &all, true)), proposal);
+        }
     }
 
     #[test]

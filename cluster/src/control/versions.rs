@@ -67,8 +67,13 @@ impl PeerVersions {
         } else if life.map().is_none() && self.old_instances.len() < MAX_MEMBERS {
             self.old_instances.insert(sender.peer, highest);
         }
-        let (Some(round), Some(map)) = (&mut self.upgrade, life.map()) else { return };
-        if let Some(member) = map.life_of(sender.id).filter(|member| member.about.boot == sender.boot) {
+        let Some(map) = life.map() else { return };
+        let Some(member) = map.life_of(sender.id).filter(|member| member.about.boot == sender.boot) else { return };
+        if let Some(choice) = &mut self.sequence {
+            choice.on_heard(map, member.no, highest);
+            choice.on_heard(map, life.me(), HIGHEST_VERSION);
+        }
+        if let Some(round) = &mut self.upgrade {
             round.answers.insert(member.no, highest);
             if map.present().all(|member| round.answers.contains_key(&member.no)) {
                 round.ask_at = now.mono;

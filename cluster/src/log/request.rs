@@ -304,7 +304,7 @@ impl OwnRequest {
     }
 
     /// A write that ends before this core's copy shows it takes its keys out of the caches, for its client's next read.
-    /// So does a read that shows more than the hot-key cache, and a barrier, which stands for sequenced work on any key.
+    /// So does a read that shows more than the hot-key cache, and a barrier, which stands for any sequenced work.
     pub(super) fn outdate_caches(
         &self,
         cx: &mut ShardContext<'_>,

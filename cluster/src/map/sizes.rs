@@ -66,7 +66,9 @@ impl Map {
     /// Whether a replica may answer a read at the cluster's own level without asking another one.
     pub(crate) fn reads_alone(&self) -> bool {
         let super::Quorums { n, w, r } = self.quorums;
-        r == 1 || self.has_log() && r + w <= n
+        // The programs of earlier versions do so whenever the quorums do not overlap.
+        let may_be_old = if self.version < super::LOG_5_VERSION { r + w <= n } else { self.quorums.allows_old_reads() };
+        r == 1 || self.has_log() && may_be_old
     }
 
     /// Whether writes to a set are answered before their commit, so that its primary may have the only copy of some.
