@@ -217,7 +217,7 @@ fn draw_settings(nodes: usize, chance: &mut Chance) -> BTreeMap<&'static str, &'
     match chance.below(8) {
         0 | 1 => settings.extend([("backend", "file"), fsync]),
         2 => settings.extend([("backend", "tiered"), ("maxmemory", chance.pick(&["2mb", "16mb"])), fsync]),
-        3 => settings.extend([("backend", "memory")]),
+        3 => settings.extend([("backend", "memory-single")]),
         4 if nodes == 1 => settings.extend([("maxmemory", "2mb")]),
         _ => {}
     }

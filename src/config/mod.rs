@@ -516,7 +516,7 @@ const MAX_EXPECTED: u16 = 1000;
 /// Name for the default backend with `allkeys-lfu`.
 const CACHE: &str = "cache";
 /// Backends that keep nothing on disk.
-const BUILT_IN: &[&str] = &[DEFAULT_BACKEND, "memory", CACHE];
+const BUILT_IN: &[&str] = &[DEFAULT_BACKEND, "memory", "memory-single", CACHE];
 /// Longest value in a cluster: with its key and the heads of all layers it must fit into one frame of a link.
 pub(crate) const MAX_REPLICATED_VALUE: usize = 64 << 20;
 /// Bytes that a request may need besides its longest key and value: framing, the command's name, options.

@@ -683,7 +683,7 @@ fn one_core_two_cores_and_the_model_agree() {
 #[test]
 fn backends_and_shard_counts_do_not_show() {
     let nodes = [
-        ("backend memory", Node::start(&["--backend", "memory", "--cores", "1"])),
+        ("backend memory-single", Node::start(&["--backend", "memory-single", "--cores", "1"])),
         ("32 shards", Node::start(&["--shards", "32"])),
         ("16384 shards", Node::start(&["--shards", "16384"])),
     ];

@@ -355,7 +355,7 @@ mod tests {
         // Few shards have their own segments even in a table of all shards. With many shards, some share one.
         let (few, many) = if cfg!(miri) { (600, 300) } else { (20_000, 2000) };
         for (name, shards, each) in
-            ["memory", DEFAULT_BACKEND].into_iter().flat_map(|name| [(name, 32, few), (name, 1024, many)])
+            ["memory-single", DEFAULT_BACKEND].into_iter().flat_map(|name| [(name, 32, few), (name, 1024, many)])
         {
             // One shard with many entries, next to others.
             let (mut tables, space, shard, record) = filled(name, shards, each);

@@ -30,7 +30,8 @@ impl Default for Registry {
     fn default() -> Registry {
         let mut registry = Registry { known: Vec::new() };
         registry.register(DEFAULT_BACKEND, |config| Ok(Box::new(InMemory::sharded(config))));
-        registry.register("memory", |config| Ok(Box::new(InMemory::single(config))));
+        registry.register("memory", |config| Ok(Box::new(InMemory::sharded(config))));
+        registry.register("memory-single", |config| Ok(Box::new(InMemory::single(config))));
         registry.register(FILE_BACKEND, |config| Ok(Box::new(InMemory::journaled(config))));
         for name in TIERED_NAMES {
             registry.register(name, |config| Ok(Box::new(InMemory::tiered(config))));

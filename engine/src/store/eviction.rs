@@ -308,7 +308,7 @@ mod tests {
     #[cfg_attr(miri, ignore)]
     fn policies_of_expiring_keys_refuse_when_there_are_none() {
         for (policy, name) in EvictionPolicy::NAMES.into_iter().filter(|(policy, _)| policy.is_volatile()) {
-            for backend in ["memory", "memory-sharded"] {
+            for backend in ["memory-single", "memory-sharded"] {
                 let config = StoreConfig { max_memory: LIMIT, ..StoreConfig::default() };
                 let backend = Registry::default().make(backend, &config.backend()).unwrap();
                 let mut store = Store::new(config, backend);
@@ -421,7 +421,7 @@ mod tests {
     #[test]
     #[cfg_attr(miri, ignore)]
     fn a_lowered_limit_leaves_the_store_about_as_full_as_it_allows() {
-        for (backend, policy) in [("memory-sharded", "allkeys-lru"), ("memory", "allkeys-random")] {
+        for (backend, policy) in [("memory-sharded", "allkeys-lru"), ("memory-single", "allkeys-random")] {
             // One core of two: its only table has an empty segment for the shards of the other.
             let config = StoreConfig { eviction: policy.parse().unwrap(), owned: 0..128, ..StoreConfig::default() };
             let filled = |max_memory: u64, keys: u64| {

@@ -1043,7 +1043,7 @@ mod tests {
 
     #[test]
     fn memory_comes_back_when_everything_is_deleted() {
-        for name in ["memory", crate::backend::DEFAULT_BACKEND] {
+        for name in ["memory-single", crate::backend::DEFAULT_BACKEND] {
             let config = StoreConfig::default();
             let backend = Registry::default().make(name, &config.backend()).unwrap();
             let mut store = Store::new(config, backend);

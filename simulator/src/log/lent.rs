@@ -34,7 +34,7 @@ impl ListCells {
         }
         let (keyspace, mut replies) = (self.keyspace, Vec::new());
         let config = StoreConfig { keyspace, owned: 0..keyspace.shards.get(), ..StoreConfig::default() };
-        let backend = Registry::default().make("memory", &config.backend()).expect("it is built in");
+        let backend = Registry::default().make("memory-single", &config.backend()).expect("it is built in");
         let lent = keys.values().filter_map(|key| key.entry.clone().ok()).collect();
         let entries = Store::new(config, backend).run_on_lent(lent, wall, |store| {
             for (stamp, actions) in requests {

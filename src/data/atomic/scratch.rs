@@ -29,7 +29,7 @@ impl ScratchSlot {
         let fits = |it: &Store| it.keyspace() == keyspace && it.config().max_value == max_value;
         let mut scratch = self.idle.take().filter(|it| fits(it)).unwrap_or_else(|| {
             let config = StoreConfig { keyspace, owned: 0..keyspace.shards.get(), max_value, ..StoreConfig::default() };
-            let backend = Registry::default().make("memory", &config.backend()).expect("it is built in");
+            let backend = Registry::default().make("memory-single", &config.backend()).expect("it is built in");
             Box::new(Store::new(config, backend))
         });
         scratch.work_for(own);

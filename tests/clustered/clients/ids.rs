@@ -47,7 +47,7 @@ fn assert_each_takes_an_order_once(ports: &mut [Client]) {
 
 #[test]
 fn each_primary_takes_an_order_about_libraries_once() {
-    let cluster = Cluster::of_three();
+    let cluster = Cluster::of_three_with(&["--server-mode=auto"]);
     assert_each_takes_an_order_once(&mut Vec::from_iter(cluster.nodes.iter().map(Node::connect)));
     let node = Node::with_core_ports();
     let connect = |port: &str| Client::connect((node.resp.ip(), port.parse().unwrap()).into());

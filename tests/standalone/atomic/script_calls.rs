@@ -72,7 +72,7 @@ fn assert_questions_are_answered(client: &mut Client, listener: &mut Client) {
 
 #[test]
 fn a_script_asks_about_its_node_and_changes_its_keys_once() {
-    let node = Node::with_cores(2);
+    let node = Node::start(&["--cores", "2", "--oversubscribe", "--server-mode=auto"]);
     let client = &mut node.connect();
     assert_questions_are_answered(client, &mut node.connect());
 
@@ -94,7 +94,7 @@ fn a_script_asks_about_its_node_and_changes_its_keys_once() {
 
 #[test]
 fn a_script_asks_about_the_primary_that_runs_it() {
-    let cluster = Cluster::of_three();
+    let cluster = Cluster::of_three_with(&["--server-mode=auto"]);
     let client = &mut cluster.nodes[0].connect();
     assert_questions_are_answered(client, &mut cluster.nodes[1].connect());
     assert!(text(&eval(client, "return redis.call('CLUSTER', 'INFO')", &["a"])).starts_with("cluster_state:ok"));
