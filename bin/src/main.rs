@@ -53,7 +53,7 @@ use gridkv::config::{Config, TlsMode, format_size};
 use gridkv::{Builder, Error, GridKv, StartError};
 use refusal::Refusal;
 use reload::Hangups;
-use settings::{Order, Settings};
+use settings::{Order, ReadSettings, Settings};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use signal_hook::low_level;
@@ -70,7 +70,7 @@ enum End {
 
 fn main() -> ExitCode {
     allocator::start();
-    let outcome = match settings::from_process(None) {
+    let outcome = match settings::from_process() {
         Ok(Order::Print(text)) => {
             print!("{text}");
             Ok(())
@@ -112,7 +112,8 @@ fn run(settings: Settings) -> Result<(), Refusal> {
     let (sender, ends) = mpsc::channel();
     // Before the cores start, so that a signal during the start is not lost.
     watch_signals(sender.clone()).map_err(deaf)?;
-    let config = settings.config;
+    let (config, read) = (settings.config, settings.read);
+    let has_default_dir = read.has_default_dir();
     let (shards, limit) = (config.shards.get(), config.max_memory);
     allocator::fit_to(limit);
     let (core_ports, unixsocket) = (config.core_ports, config.unixsocket.clone());
@@ -122,7 +123,7 @@ fn run(settings: Settings) -> Result<(), Refusal> {
     // clients yet.
     let starter = sender.clone();
     std::thread::spawn(move || {
-        let started = catch_unwind(AssertUnwindSafe(|| start_as_its_cluster(config)));
+        let started = catch_unwind(AssertUnwindSafe(|| start_as_its_cluster(config, read)));
         drop(starter.send(End::Started(Box::new(started.unwrap_or(Err(Error::Panicked))))));
     });
     let (db, backend) = match ends.recv().expect("the thread that watches signals holds a sender for ever") {
@@ -131,7 +132,7 @@ fn run(settings: Settings) -> Result<(), Refusal> {
             tracing::info!("stopped before the node was ready");
             return Ok(());
         }
-        End::Started(started) => (*started).map_err(Refusal::from)?,
+        End::Started(started) => (*started).map_err(|error| refusal_of_start(error, has_default_dir))?,
         End::Signal(signal) => {
             tracing::info!(signal = name_of(signal), "stopped before the node was ready");
             return Ok(());
@@ -163,26 +164,35 @@ fn run(settings: Settings) -> Result<(), Refusal> {
 
 /// Starts the node, and returns its backend, too. A node without a named backend that its cluster refuses starts again
 /// with the cluster's.
-fn start_as_its_cluster(config: Config) -> Result<(GridKv, String), Error> {
-    let (backend, dir) = (config.backend.clone(), config.cluster.as_ref().and_then(|cluster| cluster.dir.clone()));
+fn start_as_its_cluster(config: Config, read: ReadSettings) -> Result<(GridKv, String), Error> {
+    let backend = config.backend.clone();
     let refusal = match start(config) {
         Err(Error::Start(refusal)) => refusal,
         started => return started,
     };
-    match refusal.storage_of_cluster().map(|kind| settings::from_process(Some(kind))) {
-        Some(Ok(Order::Run(again))) if again.config.backend != backend => {
-            if let Some(unused) = dir.filter(|_| again.config.cluster.as_ref().is_some_and(|it| it.dir.is_none())) {
-                // It stays if anything is in it.
-                let _ = std::fs::remove_dir(unused);
-            }
-            tracing::info!(
-                "this node starts again with the backend of its cluster: {}",
-                storage::describe(&again.config)
-            );
-            start(again.config)
-        }
-        _ => Err(refusal.into()),
+    let has_default_dir = read.has_default_dir();
+    let again = refusal.storage_of_cluster().and_then(|storage| {
+        read.for_cluster(storage)
+            .inspect_err(|why| tracing::warn!(%why, "this node cannot take its cluster's backend"))
+            .ok()
+    });
+    let Some(again) = again.filter(|again| again.backend != backend) else { return Err(refusal.into()) };
+    if has_default_dir && again.data.is_none() {
+        // It stays if anything is in it.
+        let _ = std::fs::remove_dir(storage::DEFAULT_DIR);
     }
+    tracing::info!("this node starts again with the backend of its cluster: {}", storage::describe(&again));
+    start(again)
+}
+
+/// Why the node has not started. Whoever has named no directory may not know that it has one.
+fn refusal_of_start(error: Error, has_default_dir: bool) -> Refusal {
+    let is_about_dir = matches!(error, Error::Start(StartError::Directory { .. } | StartError::DirectoryInUse { .. }));
+    let mut refusal = Refusal::from(error);
+    if let Some(hint) = refusal.hint.as_mut().filter(|_| is_about_dir && has_default_dir) {
+        *hint += "; `--dir` names another directory, and with `--backend memory` the node needs none";
+    }
+    refusal
 }
 
 fn start(config: Config) -> Result<(GridKv, String), Error> {

@@ -85,6 +85,19 @@ pub(crate) struct Settings {
     pub(crate) fitted: Option<String>,
     /// Warnings to write when the log has started.
     pub(crate) warnings: Vec<String>,
+    /// What they were made of.
+    pub(crate) read: ReadSettings,
+}
+
+/// What the layers say, before the node's directory, its cluster and its machine complete it. A file may be a pipe, so
+/// it is read only once.
+#[derive(Clone, Debug)]
+pub(crate) struct ReadSettings {
+    told: ProcessConfig,
+    given: Vec<Given>,
+    system: SystemMemory,
+    log_format: Format,
+    warnings: Vec<String>,
 }
 
 /// The source of a value that is not the default; later sources override earlier ones.
@@ -96,7 +109,7 @@ enum Source {
 }
 
 /// A value from one source.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Given {
     setting: &'static Setting,
     source: Source,
@@ -116,9 +129,8 @@ impl Given {
 
 /// Reads the command line and environment of this process.
 ///
-/// An invalid command line ends the process with code 2; `--help` ends it with 0. `of_cluster` is known once a cluster
-/// has refused the node for its backend.
-pub(crate) fn from_process(of_cluster: Option<StorageKind>) -> Result<Order, Refusal> {
+/// An invalid command line ends the process with code 2; `--help` ends it with 0.
+pub(crate) fn from_process() -> Result<Order, Refusal> {
     let matches = command().try_get_matches().unwrap_or_else(|error| misunderstood(&error));
     if let Some(("admin", below)) = matches.subcommand() {
         return Ok(Order::Admin(admin::request(below)));
@@ -151,7 +163,7 @@ pub(crate) fn from_process(of_cluster: Option<StorageKind>) -> Result<Order, Ref
     }
     let environment: HashMap<String, OsString> =
         std::env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, value))).collect();
-    from(&matches, &environment, SystemMemory::read(), of_cluster)
+    from(&matches, &environment, SystemMemory::read())
 }
 
 /// Ends the process with an error. Suggests the right setting if the name is misspelled or Redis's.
@@ -273,12 +285,7 @@ fn defaults() -> ProcessConfig {
 }
 
 /// Combines the layers.
-fn from(
-    flags: &ArgMatches,
-    environment: &HashMap<String, OsString>,
-    system: SystemMemory,
-    of_cluster: Option<StorageKind>,
-) -> Result<Order, Refusal> {
+fn from(flags: &ArgMatches, environment: &HashMap<String, OsString>, system: SystemMemory) -> Result<Order, Refusal> {
     let variable = |name: &str| -> Result<Option<String>, Refusal> {
         let Some(value) = environment.get(name) else { return Ok(None) };
         let text = value.to_str().ok_or_else(|| Refusal::new(format!("{name}: its value is not UTF-8 text")))?;
@@ -339,7 +346,7 @@ fn from(
     }
     let log_level = logging::check_level(&told.node.log_level).map_err(refuse)?;
     let log_format = told.log_format.parse().map_err(refuse)?;
-    (told.log_level, told.node.log_level) = (log_level.clone(), log_level.clone());
+    (told.log_level, told.node.log_level) = (log_level.clone(), log_level);
     if let Some(client) = given.iter().find(|given| given.setting.name == "advertise_client")
         && origin("advertise_hostname").is_none()
     {
@@ -371,6 +378,32 @@ fn from(
     if origin("read_quorum").is_none() {
         told.cluster.read_quorum = majority;
     }
+    warnings.extend(strays(environment));
+    warnings.extend(
+        told.requirepass_file.iter().chain(&told.sentinel_password_file).filter_map(|path| exposure::warning(path)),
+    );
+    settle(ReadSettings { told, given, system, log_format, warnings }, None, flags.get_flag("print-config"))
+}
+
+impl ReadSettings {
+    /// The configuration for a cluster that has refused the node for its backend.
+    pub(crate) fn for_cluster(self, storage: StorageKind) -> Result<gridkv::Config, Refusal> {
+        match settle(self, Some(storage), false)? {
+            Order::Run(settings) => Ok(settings.config),
+            _ => unreachable!("nothing is to be printed"),
+        }
+    }
+
+    /// Whether nobody has named the node's directory.
+    pub(crate) fn has_default_dir(&self) -> bool {
+        self.given.iter().all(|given| given.setting.name != "dir")
+    }
+}
+
+/// Completes and checks the settings.
+fn settle(read: ReadSettings, of_cluster: Option<StorageKind>, is_printed: bool) -> Result<Order, Refusal> {
+    let ReadSettings { mut told, given, system, log_format, mut warnings } = read.clone();
+    let origin = |name: &str| given.iter().find(|given| given.setting.name == name).map(Given::origin);
     let found = storage::choose(&mut told, |name| origin(name).is_some(), DirectorySurvey::of, of_cluster);
     add_cluster(&mut told, origin("peer_listen").is_some() || found.has_peers)?;
     let fitted = system.group.map(|group| told.node.fit_into_group(group, |name| origin(name).is_some()));
@@ -381,10 +414,6 @@ fn from(
     let wanted = told.node.limits.max_value;
     complete(&mut told)?;
     told.node.validate()?;
-    warnings.extend(strays(environment));
-    warnings.extend(
-        told.requirepass_file.iter().chain(&told.sentinel_password_file).filter_map(|path| exposure::warning(path)),
-    );
     let longest = told.node.limits.max_value;
     if longest < wanted && origin("max_value").is_some() {
         warnings.push(format!(
@@ -401,7 +430,7 @@ fn from(
     let shown =
         |setting: &Setting| (setting.name, setting.show(&told).unwrap_or_default(), source(of_file(setting.name)));
     told.node.origins = SETTINGS.iter().map(shown).collect();
-    if flags.get_flag("print-config") {
+    if is_printed {
         let settings = print(&told, source);
         warnings.extend(told.node.memory_warning(system));
         // A node that starts says this by itself.
@@ -411,7 +440,14 @@ fn from(
         return Ok(Order::Print(settings + &warnings.collect::<String>()));
     }
     let fitted = system.group.and_then(|group| describe_fitted(&told, group, &fitted));
-    Ok(Order::Run(Box::new(Settings { config: told.node, log_level, log_format, fitted, warnings })))
+    Ok(Order::Run(Box::new(Settings {
+        config: told.node,
+        log_level: told.log_level,
+        log_format,
+        fitted,
+        warnings,
+        read,
+    })))
 }
 
 /// The line of the log about the settings that follow from a control group of `group` bytes, if any do.
@@ -604,7 +640,7 @@ mod tests {
     fn order(flags: &[&str], variables: &[(&str, &str)]) -> Result<Order, Refusal> {
         let matches = command().try_get_matches_from([&["gridkv-node"], flags].concat()).expect("a good command line");
         let environment = variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).into())).collect();
-        from(&matches, &environment, SystemMemory::default(), None)
+        from(&matches, &environment, SystemMemory::default())
     }
 
     fn settings(flags: &[&str], variables: &[(&str, &str)]) -> Settings {

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `backend` is given | that one |
 //! | the directory has data, or is that of a cluster on disk | `file`, or `tiered` if it has cold files |
-//! | the directory is that of a cluster in memory | in memory |
+//! | the directory is that of a cluster in memory; but not of a single node that had only the old default | in memory |
 //! | a cluster has refused the node for its backend | the cluster's |
 //! | `leaderless`, an `allkeys-*` policy, or an empty `dir` | in memory |
 //! | otherwise | `file` |
@@ -34,12 +34,13 @@ pub(crate) fn choose(
     let found = dir.as_deref().map(survey).unwrap_or_default();
     let is_cache = told.node.eviction.to_string().starts_with("allkeys-");
     let suits_memory = is_cache || told.cluster.replication == Some(ReplicationMode::Leaderless);
+    let has_cluster = told.peer_listen.is_some() && ["peer_listen", "seed", "advertise"].into_iter().any(&is_given);
     let needs_disk = told.fsync.is_some() || !told.backup_interval.is_zero();
     let backend = match (&dir, of_cluster) {
         _ if is_given("backend") => None,
         (Some(dir), _) if found.is_on_disk => Some(offline::backend_for(&dir.join("data"))),
         (None, _) | (_, Some(StorageKind::Memory)) => None,
-        _ if found.is_in_memory => None,
+        _ if found.is_in_memory || found.was_in_memory && has_cluster => None,
         (_, None) if suits_memory && !needs_disk => None,
         _ => Some(FILE_BACKEND),
     };
@@ -102,6 +103,10 @@ mod tests {
         let (cache, new) = ([("maxmemory_policy", "allkeys-lfu")], DirectorySurvey::default());
         assert_eq!(chosen(&cache, on_disk, Some(StorageKind::Memory)), "file gridkv-data");
         assert_eq!(chosen(&[("dir", "d")], in_memory, Some(StorageKind::Disk)), "memory-sharded d");
+        let mut by_old_default = new;
+        by_old_default.was_in_memory = true;
+        assert_eq!(chosen(&[("dir", "d")], by_old_default, None), "file d");
+        assert_eq!(chosen(&[("dir", "d"), ("peer_listen", "127.0.0.1:1")], by_old_default, None), "memory-sharded d");
         assert_eq!(chosen(&cache, new, Some(StorageKind::Disk)), "file gridkv-data");
         assert_eq!(chosen(&[], new, Some(StorageKind::Memory)), "memory-sharded ");
         assert_eq!(chosen(&[("backend", "file")], new, Some(StorageKind::Memory)), "file gridkv-data");

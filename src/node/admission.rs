@@ -57,6 +57,14 @@ pub(crate) fn prepare(
     let rules = config.together_rules();
     let may_found = member.as_ref().is_some_and(|(opened, _)| opened.remembered.map.is_none());
     let catalog = if may_found { catalog::files::first_log(config)? } else { None };
+    // A single node could admit another before it follows its catalog. That of a larger cluster may have changed.
+    let own_map = member.as_ref().and_then(|(opened, _)| opened.remembered.map.as_ref());
+    let own_log =
+        own_map.filter(|map| !has_several_nodes(map)).and_then(|map| map.catalog.as_ref()).or(catalog.as_ref());
+    let dir = config.cluster.as_ref().and_then(|cluster| cluster.dir.as_deref());
+    if !config.insecure && config.peer_port().is_some() {
+        config.find_way_around(own_log.is_some_and(|log| catalog::files::keeps_strangers_out(dir, log)))?;
+    }
     let (Some(cluster), Some((opened, storage))) = (&mut config.cluster, member) else { return Ok(None) };
     stage.enter("this node is looking up its own address and its seeds");
     let peer = if cluster.has_peer_port { patience.peer_port(cluster.peer_listen)? } else { NO_PEER_PORT };

@@ -15,7 +15,7 @@ use crate::config::together::require_rules;
 use crate::config::{ClusterConfig, SCRATCH_BACKEND};
 use crate::node::platform::Patience;
 use crate::node::remembered::RememberedMode;
-use crate::node::{change_of_backend, old_keys};
+use crate::node::{change_of_backend, old_keys, remembered};
 use crate::{Config, Error};
 
 /// What a node finds at its start.
@@ -45,6 +45,7 @@ impl NodeFiles {
         let mut own = config.cluster.as_ref().map(open).transpose()?;
         let mode = RememberedMode::open(config, own.as_ref().and_then(|own| own.remembered.known()).as_ref())?;
         let Some(data) = &config.data else {
+            remembered::note_memory(config)?;
             return Ok(NodeFiles {
                 mode,
                 member: own.map(|own| (own, NodeStorage::Memory)),

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!   <dir>/server-mode    `auto` or `standalone`; empty until a new member has asked the others
+//!   <dir>/in-memory      empty; says that memory was chosen, and was not just the default of an earlier release
 //! ```
 //!
 //! A directory with a map and without that file is of a release whose nodes all had the mode `auto` by default.
@@ -19,6 +20,7 @@ use crate::cluster::directory::map_in;
 use crate::{Config, Error, ServerMode};
 
 const MODE_FILE: &str = "server-mode";
+const MEMORY_FILE: &str = "in-memory";
 
 /// What a program must know of a node's directory to choose the settings that nobody has given.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -28,6 +30,8 @@ pub struct DirectorySurvey {
     pub is_on_disk: bool,
     /// Whether its cluster is in memory by somebody's choice, or has further members in memory.
     pub is_in_memory: bool,
+    /// Whether its cluster is in memory, for whatever reason.
+    pub was_in_memory: bool,
     /// Whether its cluster has other members.
     pub has_peers: bool,
 }
@@ -40,10 +44,18 @@ impl DirectorySurvey {
         let (is_on_disk, has_peers) = (has_data || map.is_on_disk(), has_several_nodes(&map));
         DirectorySurvey {
             is_on_disk,
-            is_in_memory: !is_on_disk && (has_peers || dir.join(MODE_FILE).exists()),
+            is_in_memory: !is_on_disk && (has_peers || dir.join(MEMORY_FILE).exists()),
+            was_in_memory: !is_on_disk,
             has_peers,
         }
     }
+}
+
+/// Notes in the directory of a node in memory, if it has one, that later starts are to be in memory, too.
+pub(super) fn note_memory(config: &Config) -> Result<(), Error> {
+    let file = config.cluster.as_ref().and_then(|cluster| Some(cluster.dir.as_ref()?.join(MEMORY_FILE)));
+    let Some(file) = file.filter(|file| !file.exists()) else { return Ok(()) };
+    replace_file(&file, b"", FileRole::Private).map_err(|error| Error::os("writing the node's directory", error))
 }
 
 /// Whether more than one node runs in this cluster, or may come back to it.

@@ -135,7 +135,8 @@ fn a_peer_port_without_a_secret_never_stands_beside_a_password() {
     check(&mut node.connect(), "ACL SETUSER ann on >sesame => OK\nSET k v => OK");
     drop(node);
     life(&folder, &[], "CONFIG SET requirepass sesame => OK");
-    assert!(refusal(&folder, &open).contains("without a login"));
+    let log = refusal(&folder, &open);
+    assert!(log.contains("without a login") && !log.contains("is a member of its cluster"), "{log}");
     for protection in [&["--insecure"][..], &["--secret-file", &new_secret(&folder)]] {
         life(&folder, &[&open, protection].concat(), "AUTH sesame => OK\nGET k => v");
     }

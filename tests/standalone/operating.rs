@@ -141,7 +141,11 @@ fn with_one_copy_each_node_empties_its_own_shards_and_counts_its_own_reads() {
     let (peers, cores) =
         ([free_peer_address().to_string(), free_peer_address().to_string()], cpus().min(2).to_string());
     let cache = ["--cores", &cores, "--shards", "32", "--replicas", "1", "--backend", "cache", "--maxmemory", "16mb"];
-    let cache = [&cache[..], &["--scan-scope=node", "--replication", "leaderless", "--cluster-timeout", "20s", "--peer-listen"]].concat();
+    let cache = [
+        &cache[..],
+        &["--scan-scope=node", "--replication", "leaderless", "--cluster-timeout", "20s", "--peer-listen"],
+    ]
+    .concat();
     let nodes = [
         Node::start(&[&cache[..], &[&peers[0]]].concat()),
         Node::start(&[&cache[..], &[&peers[1], "--seed", &peers[0]]].concat()),
@@ -223,7 +227,9 @@ fn a_dry_run_says_that_a_running_member_returns_and_that_voters_forbid_a_takeove
 fn an_isolated_node_names_no_leader_and_its_advice_logs_in_as_the_status_did() {
     let (password, seed) = (TestFile::new("the operator's password", "sesame\n"), free_peer_address().to_string());
     let start = |more: &[&str]| {
-        Node::start(&[&["--insecure", "--cores", "1", "--shards", "32", "--requirepass-file", password.path()], more].concat())
+        Node::start(
+            &[&["--insecure", "--cores", "1", "--shards", "32", "--requirepass-file", password.path()], more].concat(),
+        )
     };
     let first = start(&["--peer-listen", &seed]);
     let mut others = [(); 2].map(|()| start(&["--peer-listen", "127.0.0.1:0", "--seed", &seed]));

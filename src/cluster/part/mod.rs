@@ -137,7 +137,8 @@ pub(crate) struct ClusterPart {
 pub(crate) fn scratch(store: &StoreConfig) -> Result<Store, Error> {
     let (owned, eviction) = (0..store.keyspace.shards.get(), EvictionPolicy::NoEviction);
     let config = StoreConfig { owned, max_memory: 0, eviction, keep_tombstones: false, ..store.clone() };
-    let backend = Registry::default().make("memory-single", &config.backend()).map_err(|e| Error::Reply(e.to_string()))?;
+    let backend =
+        Registry::default().make("memory-single", &config.backend()).map_err(|e| Error::Reply(e.to_string()))?;
     let mut scratch = Store::new(config, backend);
     scratch.set_leaderless(true);
     Ok(scratch)

@@ -190,11 +190,22 @@ pub(in crate::commands) async fn keep_restored(core: &CoreRc, changes_default: b
     })
 }
 
+/// The catalog at the head of a log, as far as a node's own directory has it. For the start.
+fn whole_in(dir: Option<&Path>, log: &CatalogLog) -> Option<CatalogChange> {
+    let saved = || CatalogCopy::from_file(&fs::read(dir?.join(FILE)).ok()?)?.at_head_of(log);
+    CatalogCopy::default().at_head_of(log).or_else(saved)
+}
+
+/// Whether that catalog forbids anything to a client who has not logged in.
+pub(crate) fn keeps_strangers_out(dir: Option<&Path>, log: &CatalogLog) -> bool {
+    let default = whole_in(dir, log).and_then(|mut all| all.users.remove(DEFAULT_USER)?);
+    default.is_some_and(|user| user.is_restricted())
+}
+
 /// Puts the catalog of a node in memory, whose directory is `dir`, where a cluster that it founds on disk finds it.
 pub(crate) fn move_beside_data(dir: &Path, log: &CatalogLog, data: &Path) -> Result<(), Error> {
     let file = dir.join(FILE);
-    let saved = || CatalogCopy::from_file(&fs::read(&file).ok()?)?.at_head_of(log);
-    let Some(mut all) = CatalogCopy::default().at_head_of(log).or_else(saved) else {
+    let Some(mut all) = whole_in(Some(dir), log) else {
         let hint = "restore the file; or start once with --backend memory, which says how to go on without them";
         return Err(Error::directory(&file, "is missing or damaged, and had this node's users and settings", hint));
     };

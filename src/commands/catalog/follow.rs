@@ -28,7 +28,7 @@ use crate::users::{DEFAULT_USER, NodeUsers};
 
 /// The pause between two searches for a catalog, and how long a node that starts goes on with them.
 const RETRY: Duration = Duration::from_millis(200);
-const AT_START: Duration = Duration::from_secs(60);
+pub(super) const AT_START: Duration = Duration::from_secs(60);
 
 /// Gets the catalog and the scripts of the cluster, for a node that has not opened its ports yet.
 pub(crate) async fn start(core: &CoreRc) -> Result<(), StartError> {

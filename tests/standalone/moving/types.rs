@@ -118,7 +118,18 @@ fn all_types_come_from_a_real_server_and_go_back() {
 #[test]
 fn a_cluster_is_exported_through_one_node() {
     let (seed, folder) = (free_peer_address().to_string(), Scratch::new("cluster"));
-    let flags = ["--scan-scope=node", "--cores", "1", "--shards", "32", "--replicas", "1", "--cluster-timeout", "20s", "--peer-listen"];
+    let flags = [
+        "--scan-scope=node",
+        "--cores",
+        "1",
+        "--shards",
+        "32",
+        "--replicas",
+        "1",
+        "--cluster-timeout",
+        "20s",
+        "--peer-listen",
+    ];
     let first = Node::start(&[&flags[..], &[&seed]].concat());
     let client = &mut first.connect();
     fill(client);
