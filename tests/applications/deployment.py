@@ -172,6 +172,7 @@ class Deployment:
         if not any(flag.startswith("--backend") for flag in [*self.command, *flags]):
             cores += ["--backend", "memory"]
         sentinel = next(FREE_PORTS)
+        addresses += ["--sentinel-name", "mymaster"]
         if self.has_sentinels:
             addresses += ["--sentinel-listen", f"127.0.0.1:{sentinel}"]
         node = self.servers[port] = self.spawn([*self.command, *addresses, *cores, *flags])

@@ -83,9 +83,6 @@ def server_for(suite: Suite, options: argparse.Namespace, log: Path) -> Iterator
     nodes = deployment.Deployment(options.on, options.program, *flags)
     try:
         nodes.start()
-        if suite.needs_plain_server:
-            for node in nodes.servers:
-                deployment.ask(node, "CONFIG", "SET", "server-mode", "standalone")
         yield "127.0.0.1", nodes.front
         if any(node.has_ended() for node in nodes.servers.values()):
             raise ChildProcessError(f"a node has ended; see {log}")

@@ -169,7 +169,7 @@ def test_an_example_survives_the_loss_of_its_first_node_and_starts_without_it(cl
 
 def test_the_reader_of_the_change_feed_copies_the_strings(cluster):
     port = cluster.ports["7001"]
-    command = f"gridkv-node --listen 127.0.0.1:{port} --peer-listen none --http none --cores 1"
+    command = f"gridkv-node --listen 127.0.0.1:{port} --backend memory --http none --cores 1"
     cluster.nodes[1] = subprocess.Popen(command.split(), env=cluster.env)
     db = redis.Redis("127.0.0.1", port, retry=Retry(ConstantBackoff(0.1), PATIENCE * 10))
     db.mset({"kept": "1", "deleted": "2"})
