@@ -45,7 +45,7 @@ fn the_version_rises_with_each_release() {
         last = version;
     }
     let version = value(&manifest, "version = ");
-    assert!(numbers(version) >= numbers(last), "raise the version {version} of Cargo.toml: {last} is released");
+    assert!(numbers(version) > numbers(last), "raise the version {version} of Cargo.toml: {last} is released");
 }
 
 #[test]
