@@ -464,7 +464,9 @@ fn add_cluster(told: &mut ProcessConfig, has_port: bool) -> Result<(), Refusal> 
         Some(peer_listen) => {
             told.cluster.peer_listen = peer_listen;
             told.cluster.has_peer_port = has_port || !told.cluster.seeds.is_empty() || told.cluster.advertise.is_some();
-            told.node.cluster = Some(told.cluster.clone());
+            // Its cluster would have to be leaderless.
+            let needs_none = told.node.backend == SCRATCH_BACKEND && told.cluster.replication.is_none();
+            told.node.cluster = (told.cluster.has_peer_port || !needs_none).then(|| told.cluster.clone());
         }
         None if told.cluster.seeds.is_empty() => told.node.cluster = None,
         None => {

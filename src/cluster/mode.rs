@@ -3,7 +3,7 @@
 //! The choice counts only on the node that founds the cluster. All others find the mode in the map.
 
 use gridkv_cluster::control::SwitchEnd;
-use gridkv_cluster::map::{Map, NodeStorage, ReplicationMode, SwitchStage};
+use gridkv_cluster::map::{Map, ReplicationMode, SwitchStage};
 
 use crate::config::ClusterConfig;
 
@@ -20,10 +20,9 @@ pub(crate) struct ModeChoice {
 }
 
 /// Chooses the mode for a node with these settings.
-pub(crate) fn choose_mode(config: &ClusterConfig, storage: NodeStorage) -> ModeChoice {
+pub(crate) fn choose_mode(config: &ClusterConfig) -> ModeChoice {
     let (mode, reason) = match config.replication {
         Some(mode) => (mode, "the setting `replication` says so"),
-        None if storage == NodeStorage::Scratch => (ReplicationMode::Leaderless, "the backend is `lsm-memory`"),
         None => (ReplicationMode::Log, "it is the default"),
     };
     ModeChoice { mode, reason, is_given: config.replication.is_some(), sequence: config.sequence }
@@ -90,18 +89,9 @@ mod tests {
 
     #[test]
     fn a_cluster_has_the_log_whatever_its_quorums_are() {
-        for (replicas, write_quorum, storage, mode) in [
-            (3, 2, NodeStorage::Memory, Log),
-            (3, 3, NodeStorage::Memory, Log),
-            (1, 1, NodeStorage::Memory, Log),
-            (3, 1, NodeStorage::Memory, Log),
-            (4, 2, NodeStorage::Memory, Log),
-            (1, 1, NodeStorage::Scratch, Leaderless),
-            (1, 1, NodeStorage::EmptyDisk, Log),
-            (3, 1, NodeStorage::UsedDisk, Log),
-        ] {
+        for (replicas, write_quorum) in [(3, 2), (3, 3), (1, 1), (3, 1), (4, 2)] {
             let config = ClusterConfig { replicas, write_quorum, ..ClusterConfig::default() };
-            assert_eq!(choose_mode(&config, storage).mode, mode, "{write_quorum} of {replicas}, {storage:?}");
+            assert_eq!(choose_mode(&config).mode, Log, "{write_quorum} of {replicas}");
         }
     }
 
@@ -109,7 +99,7 @@ mod tests {
     fn the_setting_wins() {
         for (write_quorum, mode) in [(1, Log), (2, Leaderless)] {
             let config = ClusterConfig { write_quorum, replication: Some(mode), ..ClusterConfig::default() };
-            assert_eq!(choose_mode(&config, NodeStorage::Memory).mode, mode);
+            assert_eq!(choose_mode(&config).mode, mode);
         }
     }
 }

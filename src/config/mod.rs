@@ -804,7 +804,7 @@ impl Config {
         if wants_log && is_scratch {
             let problem = format!("`log` does not support the backend `{}`", self.backend);
             return Err(ConfigError::new("replication", problem)
-                .with_hint("leave `replication` out to keep this backend, or choose the backend `tiered`"));
+                .with_hint("choose `leaderless` to keep this backend, or the backend `tiered`"));
         }
         let is_leaderless = |of: &ClusterConfig| is_scratch || of.replication == Some(ReplicationMode::Leaderless);
         match &self.data {

@@ -503,7 +503,7 @@ pub static SETTINGS: &[Setting] = &[
         group: CLUSTER,
         at: Process(|p| Replicating(&mut p.cluster.replication)),
         help: "Replication mode of a new cluster: `log` (each shard has a primary and replicas), or `leaderless`",
-        more: "`auto` chooses `log` with any quorums, unless the backend is `lsm-memory`. A node that \
+        more: "`auto` chooses `log` with any quorums. A node that \
                joins takes the cluster's mode, and warns if it was given the other one.",
     },
     Setting {

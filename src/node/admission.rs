@@ -98,6 +98,11 @@ pub(crate) fn prepare(
         let why = "its directory belongs to a cluster with --replication log, which `lsm-memory` lacks";
         return refused(why, "start it with a backend in memory, or choose another --dir");
     }
+    let will_found = known.is_none() && (cluster.seeds.is_empty() || cluster.expect_nodes > 0);
+    if will_found && storage == NodeStorage::Scratch && cluster.replication.is_none() {
+        let why = "`lsm-memory` works only in a leaderless cluster, which has neither collections nor transactions";
+        return refused(why, "choose the backend `tiered`, or accept that with --replication leaderless");
+    }
     if known.is_none() && remembered.voter.promised != Ballot::default() && cluster.seeds.is_empty() {
         let why = "its directory holds a vote, but not the cluster's map, and it has no seeds to ask";
         return refused(why, "set --seed to nodes of that cluster, or choose another --dir");
@@ -109,7 +114,7 @@ pub(crate) fn prepare(
     }
     let seeds = Seeds::look_up(&cluster.seeds);
     let quorums = Quorums { n: cluster.replicas, w: cluster.write_quorum, r: cluster.read_quorum };
-    let mode = choose_mode(cluster, storage);
+    let mode = choose_mode(cluster);
     let new = NewCluster { cluster: clock::random_seed().max(1), seed, shards, quorums, replication: mode.mode };
     let start = match cluster.expect_nodes {
         _ if has_lost_map => Start::Join(seeds.addresses()),

@@ -200,8 +200,11 @@ class Deployment:
             status = json.loads(ask(port, "CLUSTER", "GRIDKV", "STATUS"))
             if status.get("sequence") and status["sequence"]["sequencer"] == status["me"]:
                 return port
-        slot = ask(port, "CLUSTER", "KEYSLOT", self.key)
-        return next(int(node[1]) for first, last, node, *_ in ask(port, "CLUSTER", "SLOTS") if first <= slot <= last)
+        # Only clients of Redis Cluster are told where a key is.
+        ask(port, "CONFIG", "SET", "server-mode", "auto")
+        slot, slots = ask(port, "CLUSTER", "KEYSLOT", self.key), ask(port, "CLUSTER", "SLOTS")
+        ask(port, "CLUSTER", "GRIDKV", "UNSET", "server-mode")
+        return next(int(node[1]) for first, last, node, *_ in slots if first <= slot <= last)
 
     def kill_primary(self) -> None:
         """Does not wait for the failover. A single server lives on."""

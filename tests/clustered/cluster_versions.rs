@@ -45,7 +45,10 @@ fn the_log_is_refused_with_scratch_files() {
     let refusal = refused(&[&flags[..], &["--replication", "log", "--peer-listen", "127.0.0.1:0"]].concat());
     let said = refusal.output;
     assert!(!refusal.status.success() && !dir.exists(), "{said}");
-    assert!(said.contains("`log` does not support") && said.contains("leave `replication` out"), "{said}");
+    assert!(said.contains("`log` does not support") && said.contains("choose `leaderless`"), "{said}");
+    let unasked =
+        refused(&[&flags[..], &["--listen", "none", "--http", "none", "--peer-listen", "127.0.0.1:0"]].concat());
+    assert!(!unasked.status.success() && unasked.output.contains("--replication leaderless"), "{}", unasked.output);
 }
 
 #[test]

@@ -9,7 +9,7 @@
 
 use std::time::Instant;
 
-use super::follow::AT_START;
+use super::AT_START;
 use crate::StartError;
 use crate::clock::random_seed;
 use crate::cluster::catalog::CatalogChange;

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use gridkv_cluster::map::{CatalogLog, CatalogRecord, CatalogStep, MapProposal};
 
-use super::{applying, epoch, files, flags, log, objection};
+use super::{AT_START, applying, epoch, files, flags, log, objection};
 use crate::StartError;
 use crate::clock::random_seed;
 use crate::cluster::catalog::{CatalogChange, CatalogCopy};
@@ -26,9 +26,8 @@ use crate::data::atomic::libraries::{FunctionCatalog, LibraryRecords};
 use crate::executor;
 use crate::users::{DEFAULT_USER, NodeUsers};
 
-/// The pause between two searches for a catalog, and how long a node that starts goes on with them.
+/// The pause between two searches for a catalog.
 const RETRY: Duration = Duration::from_millis(200);
-pub(super) const AT_START: Duration = Duration::from_secs(60);
 
 /// Gets the catalog and the scripts of the cluster, for a node that has not opened its ports yet.
 pub(crate) async fn start(core: &CoreRc) -> Result<(), StartError> {

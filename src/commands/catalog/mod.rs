@@ -47,6 +47,8 @@ use crate::users::DEFAULT_USER;
 
 /// A longer log is trimmed. Each change of the map carries it.
 const TRIM_BYTES: usize = 16 << 10;
+/// How long a node that starts waits for what its cluster shares.
+const AT_START: Duration = Duration::from_secs(60);
 /// Longest pause before a change is planned again.
 const PAUSE_MS: u64 = 20;
 
