@@ -14,7 +14,7 @@ const LITTLE_LOCKED_MEMORY: &str = "ulimit -l 64 && exec \"$@\"";
 fn node_under(lines: &str, flags: &[&str]) -> Command {
     let mut command = Command::new("sh");
     command.current_dir(root()).args(["-c", lines, "sh"]).arg(node_binary());
-    command.args(["--peer-listen", "none"]).args(flags);
+    command.args(["--peer-listen", "none", "--backend", "memory"]).args(flags);
     command
 }
 

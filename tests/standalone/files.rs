@@ -84,7 +84,7 @@ fn every_file_is_read_however_it_was_saved() {
         ];
         let lines: String = files.iter().map(|(name, path)| format!("{name} = '{path}'\n")).collect();
         let settings = save("toml", &format!("# Größe\n{lines}tls_clients = 'Optional'\nmaxmemory = '1.5Gi'\n"));
-        let node = Node::start(&["--cores", "1", "--config", &settings]);
+        let node = Node::start(&["--cores", "1", "--backend", "memory", "--config", &settings]);
 
         let mut client = node.connect();
         assert_eq!(ask(&mut client, "AUTH sesame"), Reply::ok());
