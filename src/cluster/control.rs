@@ -1035,6 +1035,10 @@ fn tell(event: &ClusterEvent, control: &Control) {
                  `gridkv-node admin status` says what to do"
             );
         }
+        // The start goes on with the cluster's backend, or fails with this reason.
+        ClusterEvent::Refused(why) if StartError::refused(why).storage_of_cluster().is_some() => {
+            tracing::info!("the cluster has another backend than this node has tried");
+        }
         ClusterEvent::Refused(why) => tracing::error!(why, "the cluster does not admit this node"),
         ClusterEvent::Duplicate { boot } => {
             tracing::error!(boot, "another process runs with this node's id; this one stops");

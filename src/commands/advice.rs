@@ -112,7 +112,7 @@ fn advice(view: &NodeView) -> Option<String> {
             let peer = map.member(view.me)?.about.peer;
             let nodes = if missing == 1 { "node" } else { "nodes" };
             let (first, peer) = match peer.port() {
-                0 => ("restart this node with `--peer-listen ADDRESS`, and ", "ADDRESS".to_owned()),
+                0 => ("restart this node with `--peer-listen ADDRESS --secret-file FILE`, and ", "ADDRESS".to_owned()),
                 _ => ("", peer.to_string()),
             };
             format!("for {} copies {first}start {missing} more {nodes} with `--seed {peer}`", map.quorums.n)

@@ -139,7 +139,11 @@ impl GridKv {
         // A key that moves, or that other nodes hold, takes a way of its own.
         let are_at_home = || !topology.flushes.is_shared() && topology.owners.layout_version() == 0;
         let read = match are_at_home() && located.iter().all(|(core, ..)| *core == located[0].0) {
-            true => Some(self.read_by_core(&located).await?).filter(|_| are_at_home()),
+            true => {
+                let read = self.read_by_core(&located).await?;
+                // They may have moved meanwhile.
+                are_at_home().then_some(read)
+            }
             false => self.read_unchanged(&located).await?,
         };
         if let Some(values) = read {

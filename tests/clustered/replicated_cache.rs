@@ -256,7 +256,7 @@ fn flushing_empties_all_shards_in_the_order_of_the_connection() {
 #[test]
 fn slots_name_the_core_of_each_primary() {
     let ports = [(); 3].map(|()| free_port_pair().to_string());
-    let flags = ports.each_ref().map(|port| ["--cores", "2", "--core-ports", port]);
+    let flags = ports.each_ref().map(|port| ["--cores", "2", "--core-ports", port, SPREAD]);
     let nodes = cluster(flags.each_ref().map(|flags| &flags[..]));
     let first_ports: BTreeMap<u64, i64> = (nodes.iter().zip(&ports))
         .map(|(node, port)| (node.status()["me"].as_u64().expect("a number"), port.parse().expect("a port")))

@@ -220,7 +220,10 @@ fn wait_speaks_about_the_writes_of_its_connection_and_fails_if_a_failover_has_un
 
 #[test]
 fn a_leaderless_cluster_refuses_what_needs_the_log() {
-    let members = Cluster::restartable(2, &["--backend", "file", "--replication", "leaderless", "--replicas", "1"]);
+    let members = Cluster::restartable(
+        2,
+        &["--backend", "file", "--fsync", "5s", "--replication", "leaderless", "--replicas", "1"],
+    );
     let client = &mut members.nodes[0].connect();
     // The first node is alone until a shard has moved.
     until_says(&members.nodes[0], "WAITAOF 1 0 0", "ERR WAITAOF cannot sync the disks of other nodes");

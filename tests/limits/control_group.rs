@@ -199,14 +199,14 @@ impl Drop for Contained {
 #[ignore = "needs a control group"]
 fn the_program_takes_the_limit_that_fits_and_tells_it_everywhere() {
     let group = MemoryGroup::new(GROUP);
-    let node = group.start("--cores 1");
+    let node = group.start("--cores 1 --backend memory");
     let limit = node.number("maxmemory");
     assert!((120 * MIB..GROUP / 4 * 3).contains(&limit), "{limit}");
     assert_eq!((node.number("total_system_memory"), node.number("maxmemory_automatic")), (GROUP, 1));
     assert_eq!(node.call("CONFIG GET maxmemory").elements()[1], Reply::bulk(limit.to_string()));
     let (mib, log) = (limit / MIB, node.output());
     assert!(log.contains("limits memory to 256mb") && log.contains(&format!("maxmemory {mib}mb")), "{log}");
-    let printed = group.command("--cores 1 --print-config").output().expect("it runs").stdout;
+    let printed = group.command("--cores 1 --backend memory --print-config").output().expect("it runs").stdout;
     let printed = String::from_utf8(printed).expect("text");
     let line = printed.lines().find(|line| line.starts_with("maxmemory =")).expect("the setting");
     assert!(line.contains(&format!("\"{mib}mb\"")) && line.ends_with("# control group"), "{line}");

@@ -186,6 +186,6 @@ fn the_flags_of_a_single_node_beat_what_config_set_has_stored() {
             assert!(ask(&mut node.connect(), "AUTH other").is_error());
             check(&mut node.connect(), restarted);
         }
-        life(&folder, kind, "CONFIG GET timeout => timeout 0");
+        life(&folder, kind, "GET k =~ NOAUTH\nAUTH sesame => OK\nCONFIG GET timeout => timeout 0");
     }
 }

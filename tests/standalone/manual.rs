@@ -33,8 +33,23 @@ const ON_THE_CLUSTER: [&str; 5] = ["CLUSTER", "TROUBLESHOOTING", "MONITORING", "
 /// The pages whose examples start all that they need.
 const ON_THEIR_OWN: [&str; 3] = ["BACKUPS", "DURABILITY", "MOVING"];
 /// The programs that a page finds, besides `gridkv-node`. The addresses of the first two are checked.
-const PROGRAMS: [&str; 13] =
-    ["redis-cli", "curl", "base64", "cat", "cp", "grep", "head", "sed", "sleep", "sort", "tail", "touch", "uniq"];
+const PROGRAMS: [&str; 15] = [
+    "redis-cli",
+    "curl",
+    "base64",
+    "cat",
+    "cp",
+    "grep",
+    "head",
+    "od",
+    "sed",
+    "sleep",
+    "sort",
+    "tail",
+    "touch",
+    "tr",
+    "uniq",
+];
 /// The settings with which a node names itself, and their default ports.
 const OWN_ADDRESSES: [(&str, u16); 3] = [("listen", 7379), ("peer-listen", 7380), ("http", 9379)];
 /// Other flags and variables that take an address.

@@ -160,7 +160,11 @@ fn settings_that_make_no_sense_are_refused_with_advice() {
     let path = dir.0.to_str().expect("a path that can be printed");
     for (flags, problem, advice) in [
         (&["--dir", path, "--peer-listen", "none"][..], "maxmemory: the backend `tiered` needs a memory limit", "4gb"),
-        (&["--maxmemory", "4mb", "--peer-listen", "none"], "dir: the backend `tiered` needs a directory", "set `dir`"),
+        (
+            &["--maxmemory", "4mb", "--dir", "", "--peer-listen", "none"],
+            "dir: the backend `tiered` needs a directory",
+            "set `dir`",
+        ),
         (
             &["--maxmemory", "4mb", "--dir", path, "--replication", "leaderless"],
             "backend: `tiered` does not work with several leaderless copies",

@@ -211,7 +211,7 @@ impl KeyPlacement {
         let is_too_large =
             || bytes() > MOST_SPANNING_BYTES || QueuedCommand::keys(queue, watched).count() > MOST_SPANNING_KEYS;
         let may_be_split = may_be_split && !is_watching;
-        let in_parts = |cause| TransactionPlan::InParts { cause: Some(cause).filter(|_| are_parts_noticed(queue)) };
+        let in_parts = |cause| TransactionPlan::InParts { cause: are_parts_noticed(queue).then_some(cause) };
         match (apart, obstacle) {
             (None, _) if !is_coordinated && !(spans && bytes() > MOST_DIRECT_BYTES) => {
                 Ok(TransactionPlan::Owner(first))

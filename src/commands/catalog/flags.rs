@@ -19,7 +19,7 @@ use crate::config::ServerMode;
 use crate::config::settings::SettingShown;
 use crate::cores::CoreRc;
 use crate::cores::gather::each_core;
-use crate::users::{DEFAULT_USER, NodeUsers};
+use crate::users::NodeUsers;
 
 /// Whether no other node shares the catalog.
 pub(super) fn is_single(core: &CoreRc) -> bool {
@@ -39,12 +39,9 @@ pub(super) fn overruled(core: &CoreRc, all: &CatalogChange, own: &NodeUsers) -> 
     let password = password.map(|password| password.as_bytes());
     if password.is_some_and(|password| !stored.is_password_of_default(password)) {
         tracing::info!("`requirepass` replaces the stored passwords of the user `default`");
+        // It stays stored, so that a later start without the setting does not let everybody in.
         let users = stored.with_password(password);
-        let default = |users: &NodeUsers| users.get(DEFAULT_USER.as_bytes()).map(|user| user.digest());
-        change.users = match default(&users) == default(own) {
-            true => [(DEFAULT_USER.to_owned(), None)].into(),
-            false => users.shared_since(Some(&stored), &all.users, random_seed()).unwrap_or_default(),
-        };
+        change.users = users.shared_since(Some(&stored), &all.users, random_seed()).unwrap_or_default();
     }
     (change != CatalogChange::default()).then_some(change)
 }
