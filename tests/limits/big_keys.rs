@@ -179,15 +179,17 @@ fn a_transaction_does_not_pile_up_the_results_that_it_replaces() {
     fill(&mut client, "SADD", "{a}set", (10_000, 500));
     let before = peak(&node);
     let transaction = [&["MULTI"][..], &["SUNIONSTORE {a}to {a}set"; 30], &["EXEC"]].concat();
-    // As one step it would have to keep each result, to undo it.
-    send(&mut client, &transaction);
-    let [.., refused] = [(); 32].map(|()| client.receive());
-    assert!(refused.is_error() && client.call(&["EXISTS", "{a}to"]).integer() == 0, "{refused:?}");
     assert!(!client.call(&["CONFIG", "SET", "refuse-parts", "no"]).is_error());
     send(&mut client, &transaction);
     let [.., done] = [(); 32].map(|()| client.receive());
     assert!(done.elements().iter().all(|reply| reply.integer() == 10_000));
     assert!(peak(&node) - before < 50, "from {before} to {} MiB", peak(&node));
+    // As one step it would have to keep each result, to undo it.
+    assert!(!client.call(&["CONFIG", "SET", "refuse-parts", "yes"]).is_error());
+    assert_eq!(client.call(&["DEL", "{a}to"]).integer(), 1);
+    send(&mut client, &transaction);
+    let [.., refused] = [(); 32].map(|()| client.receive());
+    assert!(refused.is_error() && client.call(&["EXISTS", "{a}to"]).integer() == 0, "{refused:?}");
 }
 
 #[test]
