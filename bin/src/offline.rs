@@ -197,7 +197,7 @@ pub(crate) fn run(order: &DirectoryOrder) -> Result<String, Refusal> {
                     dir.display()
                 ),
                 None => format!(
-                    "start a node with: --backend {backend} --peer-listen none --dir {}{}",
+                    "start a node with: --backend {backend} --dir {}{}",
                     dir.display(),
                     together_flag(&restored.path)
                 ),
