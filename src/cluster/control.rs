@@ -23,7 +23,7 @@ use gridkv_cluster::era::EraReport;
 use gridkv_cluster::hand_over::{HandOverOrder, HandOverReport};
 use gridkv_cluster::health::{HealthReport, HealthSurvey, NodeFault};
 use gridkv_cluster::ids::{NodeId, NodeNo, Now};
-use gridkv_cluster::map::{Candidate, CatalogLog, Map, MapProposal, NodeStorage};
+use gridkv_cluster::map::{Candidate, CatalogLog, Map, MapProposal};
 use gridkv_cluster::outbox::PrimaryDoubt;
 use gridkv_cluster::quorum::Quorums;
 use gridkv_cluster::{membership, planner};
@@ -1080,11 +1080,10 @@ pub(crate) fn settings(
     shards: u16,
     about: Candidate,
 ) -> ControlSettings {
-    // No old member knows a port that the system has just chosen, and no cluster admits a new node with data.
+    // No old member knows a port that the system has just chosen.
     let has_known_port = config.has_peer_port && config.peer_listen.port() != 0;
-    let may_return = has_known_port && about.storage != NodeStorage::UsedDisk;
     let start = match start {
-        Start::Found(new) if may_return => Start::FoundOrReturn(new),
+        Start::Found(new) if has_known_port => Start::FoundOrReturn(new),
         start => start,
     };
     ControlSettings {

@@ -92,7 +92,8 @@ impl Joining {
             _ => None,
         };
         Joining {
-            old_members: matches!(start, Start::FoundOrReturn(_)).then(OldMembers::default),
+            old_members: matches!(start, Start::FoundOrReturn(_))
+                .then(|| if knows_cluster { OldMembers::after_restart() } else { OldMembers::default() }),
             start,
             settle_by: founding.is_some().then_some(Millis::MAX),
             founding,
@@ -163,7 +164,8 @@ impl Joining {
         out: &mut ControlOutput,
     ) {
         let (Start::FoundOrReturn(new), Some(old)) = (&self.start, &mut self.old_members) else { return };
-        if cluster == 0 || cluster == new.cluster || call.from == life.about().peer || !old.on_call(now.mono, call) {
+        let own = if old.has_founded() { life.cluster() } else { new.cluster };
+        if cluster == 0 || cluster == own || call.from == life.about().peer || !old.on_call(now.mono, call) {
             return;
         }
         match old.has_founded() {
@@ -331,8 +333,8 @@ impl Joining {
     /// Call it when `life` has taken a map. Reports the admission to a new cluster once more than half of the expected
     /// instances have joined it.
     pub(super) fn settle(&mut self, life: &OwnLife, out: &mut ControlOutput) {
-        let has_others = |map: &Map| map.members.iter().any(|member| member.about.id != life.about().id);
-        self.old_members.take_if(|old| !old.has_founded() || life.map().is_some_and(|map| has_others(map)));
+        let has_others = life.map().is_some_and(|map| map.names_others_than(life.about().id));
+        self.old_members.take_if(|old| !old.has_founded() || has_others);
         let has_come = |map: &Map| match self.start {
             Start::Agree { expect, .. } => 2 * usize::from(map.next_no - 1) > expect,
             Start::Found(_) | Start::FoundOrReturn(_) | Start::Join(_) => true,

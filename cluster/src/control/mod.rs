@@ -111,7 +111,7 @@ use leading::{Leading, PlannedProposal};
 use life::{OwnLife, SILENT_MS};
 use maps::MapSender;
 use message::{Body, Envelope, NodePace, Sender, SwitchReport};
-use old_members::ClusterCall;
+use old_members::{CallerProof, ClusterCall};
 use pings::LinkPing;
 use probes::MemberProbes;
 pub use proposals::OUTCOME_UNKNOWN;
@@ -399,7 +399,8 @@ impl Control {
                 && let Some((cluster, from)) = membership::sender_of_gossip(bytes, self.about().peer)
             {
                 // Gossip goes only to members and former members, never to a mere seed.
-                self.joining.on_call(now, &self.life, cluster, ClusterCall { from, is_old: true }, out);
+                let call = ClusterCall { from, proof: CallerProof::KnowsAddress };
+                self.joining.on_call(now, &self.life, cluster, call, out);
             }
             return self.gossip(now, out, |membership, swim| membership.on_datagram(now, from, bytes, swim));
         };
@@ -426,8 +427,8 @@ impl Control {
         (no, boot): (NodeNo, u64),
         out: &mut ControlOutput,
     ) {
-        let is_old = no != NodeNo(0) && boot < self.about().boot;
-        self.joining.on_call(now, &self.life, cluster, ClusterCall { from, is_old }, out);
+        let proof = if no != NodeNo(0) && boot < self.about().boot { CallerProof::IsOlder } else { CallerProof::None };
+        self.joining.on_call(now, &self.life, cluster, ClusterCall { from, proof }, out);
     }
 
     /// Handles a control message from this node, or from another one with the same program.

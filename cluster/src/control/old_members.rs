@@ -12,7 +12,7 @@
 //! ```
 //!
 //! After the founding, a node of another cluster counts only if it cannot be a stranger that was given a wrong seed
-//! since ([`ClusterCall::is_old`]). Nothing counts once another node has joined.
+//! since ([`CallerProof`]). That goes on after a restart. Nothing counts once another node has joined.
 //!
 //! Not here: how the node asks (`joining`), whom members call ([`crate::busy`]), and how the node stops (the driver).
 
@@ -34,8 +34,19 @@ const MOST_CALLERS: usize = 8;
 pub(super) struct ClusterCall {
     /// The caller's peer address.
     pub(super) from: SocketAddr,
-    /// Whether its cluster has had a member at this address, or the caller is a member that ran before this node.
-    pub(super) is_old: bool,
+    pub(super) proof: CallerProof,
+}
+
+/// How surely a caller is an old member.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum CallerProof {
+    /// It may have been given this address as a seed.
+    #[default]
+    None,
+    /// It is a member that ran before this process did.
+    IsOlder,
+    /// Its cluster has had a member at this address.
+    KnowsAddress,
 }
 
 /// See the file's head.
@@ -44,14 +55,21 @@ pub(super) struct OldMembers {
     /// When the node founds its cluster. `None` until it has begun to listen.
     found_at: Option<Millis>,
     has_founded: bool,
+    /// Calls with less proof do not count.
+    least_proof: CallerProof,
     /// When each address has last called.
     callers: BTreeMap<SocketAddr, Millis>,
 }
 
 impl OldMembers {
+    /// For a founder that has restarted. A stranger may be older than this process, too.
+    pub(super) fn after_restart() -> OldMembers {
+        OldMembers { has_founded: true, least_proof: CallerProof::KnowsAddress, ..OldMembers::default() }
+    }
+
     /// Returns whether the caller is new, and should be contacted now.
     pub(super) fn on_call(&mut self, now: Millis, call: ClusterCall) -> bool {
-        if self.has_founded && !call.is_old {
+        if call.proof < self.least_proof {
             return false;
         }
         self.found_at = Some(now + SILENT_MS);
@@ -63,7 +81,7 @@ impl OldMembers {
     /// Returns when to look again, or `None` if the node founds its cluster now or has done so.
     pub(super) fn on_deadline(&mut self, now: Millis) -> Option<Millis> {
         if !self.has_founded && *self.found_at.get_or_insert(now + LISTEN_MS) <= now {
-            self.has_founded = true;
+            (self.has_founded, self.least_proof) = (true, CallerProof::IsOlder);
             self.callers.clear();
         }
         self.found_at.filter(|_| !self.has_founded)
@@ -89,7 +107,8 @@ mod tests {
     use super::*;
 
     fn call(port: u16, is_old: bool) -> ClusterCall {
-        ClusterCall { from: ([10, 0, 0, 1], port).into(), is_old }
+        let proof = if is_old { CallerProof::IsOlder } else { CallerProof::None };
+        ClusterCall { from: ([10, 0, 0, 1], port).into(), proof }
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use gridkv_engine::Millis;
 
 use crate::ids::NodeId;
-use crate::map::{Candidate, Map, ReplicationMode};
+use crate::map::{Candidate, Map, NodeStorage, ReplicationMode};
 use crate::quorum::Quorums;
 use crate::{membership, planner, register};
 
@@ -131,8 +131,12 @@ impl ControlSettings {
             remembered.map = Some(accepted);
         }
         let known = remembered.known();
-        if let (Start::FoundOrReturn(new), Some(_)) = (&self.start, &known) {
-            self.start = Start::Found(*new);
+        // No cluster admits a new node with data.
+        let is_new_with_data = known.is_none() && self.about.storage == NodeStorage::UsedDisk;
+        if let Start::FoundOrReturn(new) = self.start
+            && (is_new_with_data || known.as_ref().is_some_and(|map| map.names_others_than(self.about.id)))
+        {
+            self.start = Start::Found(new);
         }
         if let (None, Some(voted)) = (&remembered.map, &known)
             && voted.epoch > 1

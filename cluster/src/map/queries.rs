@@ -155,5 +155,12 @@ macro_rules! queries {
     };
 }
 
+impl Map {
+    /// Whether any life, present or past, is of another node.
+    pub(crate) fn names_others_than(&self, id: NodeId) -> bool {
+        self.members.iter().any(|member| member.about.id != id)
+    }
+}
+
 queries!(Map, Placement);
 queries!(ReleasedMap, ReleasedPlacement);

@@ -71,8 +71,8 @@ fn a_late_heartbeat_counts_only_from_a_member_that_ran_before_the_node() {
     assert_eq!([2, 3].map(|n| is_old_member(&world, n)), [false, true]);
 }
 
-#[test]
-fn late_gossip_counts_whenever_its_sender_has_started() {
+/// The old members have started after the successor, and do not reach it.
+fn founded_beside_old_members() -> World {
     let mut world = World::default();
     world.start(1, 1, founder());
     (2..=3).for_each(|n| world.start(n, successor().boot + 1, seeds()));
@@ -82,6 +82,12 @@ fn late_gossip_counts_whenever_its_sender_has_started() {
     world.run_until(60_000, |_| false);
     start_successor(&mut world);
     assert!(world.run_until(1000, |world| its_cluster(world) == Some(88)));
+    world
+}
+
+#[test]
+fn late_gossip_counts_whenever_its_sender_has_started() {
+    let mut world = founded_beside_old_members();
     world.cut.clear();
     assert!(world.run_until(6000, |world| is_old_member(world, 2) || is_old_member(world, 3)));
 }
@@ -95,8 +101,19 @@ fn no_call_counts_once_another_node_has_joined() {
     assert!(!is_old_member(&world, 2));
 }
 
+/// A restart must not make a cluster that was founded by mistake look right.
 #[test]
-fn a_node_that_remembers_its_cluster_heeds_no_call() {
+fn late_gossip_counts_also_after_a_restart_of_the_founder() {
+    let mut world = founded_beside_old_members();
+    start_successor(&mut world);
+    assert!(world.run_until(3000, |world| its_cluster(world) == Some(88)));
+    world.cut.clear();
+    assert!(world.run_until(6000, |world| is_old_member(world, 2) || is_old_member(world, 3)));
+}
+
+/// Any node that was given a wrong seed may have started before this life.
+#[test]
+fn a_node_that_remembers_its_cluster_heeds_no_heartbeat() {
     let mut world = founded();
     start_successor(&mut world);
     heartbeat(&mut world, 2, 1);
