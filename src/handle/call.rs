@@ -16,6 +16,7 @@ use gridkv_engine::database::Database;
 use gridkv_engine::hash::KeyHash;
 use gridkv_engine::reply::LongReply;
 use gridkv_net::frame::{Batch, FrameHead, ReplyStatus};
+use gridkv_net::mesh::CoreId;
 use gridkv_net::request::{
     AdmittedCall, CallEnd, ClientAccess, CommandPart, Gathering, NodeRules, PartIndex, RemoteAnswer, Request,
     RequestPlan, RequestSource, Requester, ShardSharing, SplitCommand,
@@ -254,6 +255,11 @@ impl<'a> CommandCall<'a> {
             }
             Ok(RequestPlan::Wait) => db.block(spec, words, level).await?,
             Ok(RequestPlan::Split(merge)) => {
+                if let Some(cause) = owners.why_split(db.sharing(), spec)
+                    && db.lead_on(CoreId(0), async |core| core.state.borrow().refuses_parts()).await?
+                {
+                    return Err(db.refuse(Some(spec.id), cause.refusal()));
+                }
                 let split = SplitCommand::new(spec, words, owners.keyspace(), |hash| owners.owner_of(hash).0);
                 self.in_parts(spec, words, split.parts().collect(), split.gathering(merge)).await?
             }

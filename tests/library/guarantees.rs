@@ -11,6 +11,8 @@ use gridkv::{
     Builder, CommandReply, Config, Error, EvictionPolicy, GridKv, PipelineCall, PipelineOrder, ReplicationMode, Values,
 };
 
+use crate::read_cache::backend::LeakyBackend;
+use crate::support::resp::{Client, ask};
 use crate::support::{PATIENCE, RaiseOnDrop, Scratch, cpus, until};
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -320,4 +322,27 @@ fn a_write_quorum_of_one_evicts_keeps_collections_and_fills_a_new_node() {
     };
     block_on(futures_lite::future::or(new.ready(), late)).unwrap();
     assert!(keys.iter().all(|key| new.list(key).get(0).wait().unwrap().unwrap() == key));
+}
+
+/// Locks are stored as a hash, which such a backend cannot hold.
+#[test]
+fn a_cluster_with_a_custom_backend_writes_several_shards_only_if_parts_are_allowed() {
+    let nodes =
+        three(builder().custom_backend("mine", LeakyBackend::<false>::make).listen("127.0.0.1:0".parse().unwrap()));
+    let mut client = Client::connect(nodes[0].resp_addr().unwrap());
+    let mut both = |line: &str| {
+        let (name, rest) = line.split_once(' ').unwrap();
+        let of_crate = rest.split(' ').fold(nodes[1].command(name), |call, word| call.arg(word)).wait();
+        [
+            format!("{:?}", ask(&mut client, line)),
+            of_crate.map_or_else(|error| error.to_string(), |reply| format!("{reply:?}")),
+        ]
+    };
+    for line in ["MSET a 1 b 2 c 3", "DEL a b c", "UNLINK a b c"] {
+        assert!(both(line).iter().all(|reply| reply.contains("only within one shard")), "{line}");
+    }
+    for line in ["MSET {t}a 1 {t}b 2", "EXISTS a b c", "CONFIG SET refuse-parts no", "MSET a 1 b 2 c 3"] {
+        assert!(!both(line).iter().any(|reply| reply.contains("ERR")), "{line}");
+    }
+    assert_eq!(nodes[2].blocking().get("b").unwrap().as_deref(), Some(&b"2"[..]));
 }

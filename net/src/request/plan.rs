@@ -49,9 +49,9 @@ impl PartsCause {
                 "ERR '{}' cannot run in one step with a transaction; nothing was done: send it outside MULTI",
                 name.replace('|', " ")
             ),
-            PartsCause::Shards => "ERR this cluster runs a transaction only within one shard, because it follows a \
-                server, has a custom backend or lacks cluster version 8; nothing was done: send the commands outside \
-                MULTI, or give their keys one hash tag"
+            PartsCause::Shards => "ERR this cluster runs one step only within one shard, because it follows a server, \
+                has a custom backend or lacks cluster version 8; nothing was done: send a command for each key \
+                outside MULTI, give the keys one hash tag, or set refuse-parts to no"
                 .into(),
         }
     }
@@ -246,6 +246,16 @@ impl KeyPlacement {
         spec.atomic_role() == AtomicRole::Script
             || spec.flags.contains(Flags::WRITE) && spec.shows_elements() && spec.group != "hyperloglog"
             || spec.route == Route::Shard && crosses()
+    }
+
+    /// Why a command that is planned as [`RequestPlan::Split`] is not one step, unless the settings have asked for that.
+    /// Reads stay possible without transactions, so that a cluster that follows a server can be compared with it.
+    pub fn why_split(&self, sharing: ShardSharing, spec: &Spec) -> Option<PartsCause> {
+        if self.is_all_atomic(sharing) {
+            return Some(PartsCause::Size);
+        }
+        let lacks_transactions = sharing != ShardSharing::Alone && !self.spans();
+        (lacks_transactions && spec.flags.contains(Flags::WRITE)).then_some(PartsCause::Shards)
     }
 
     /// Whether even commands like `MSET` are transactions, unless they are too large.

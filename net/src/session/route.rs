@@ -85,13 +85,13 @@ impl Session {
             }
             Ok(RequestPlan::Session) => self.own(spec, args, back, out),
             Ok(RequestPlan::Split(merge)) => {
-                let is_too_large = may_wait && back.placement().is_all_atomic(back.sharing());
-                if is_too_large && back.refuses_parts() {
-                    self.refuse(&PartsCause::Size.refusal(), back, out);
+                let cause = back.placement().why_split(back.sharing(), spec).filter(|_| may_wait);
+                if let Some(cause) = cause.filter(|_| back.refuses_parts()) {
+                    self.refuse(&cause.refusal(), back, out);
                     return CommandOutcome::Done;
                 }
                 let outcome = self.split(call, merge, back, out);
-                if is_too_large && outcome == CommandOutcome::Done {
+                if cause == Some(PartsCause::Size) && outcome == CommandOutcome::Done {
                     back.note(SessionNote::TransactionInParts);
                 }
                 outcome

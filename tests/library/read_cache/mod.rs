@@ -2,7 +2,7 @@
 //!
 //! `read_cache_model.rs` checks the counters, and `following.rs` the changes of a primary.
 
-mod backend;
+pub(crate) mod backend;
 mod cluster;
 mod history;
 mod leases;
