@@ -248,7 +248,8 @@ fn flushing_empties_all_shards_in_the_order_of_the_connection() {
     // Two copies are the quorum, so the shards of a dead node take no writes.
     nodes[2].signal(libc::SIGKILL);
     nodes[2].wait();
-    until("the others know", || (nodes[0].status()["state"] == "blocked").then_some(()));
+    // The state is `blocked` sooner if a write was under way. Until the node counts as dead, a flush waits for it.
+    until("the first node knows", || (nodes[0].status()["members"]["alive"] == 2).then_some(()));
     let reply = ask(&mut client, "FLUSHALL");
     assert!(reply.bytes().starts_with(b"UNKNOWN some keys may be left"), "{reply:?}");
 }
