@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 
 use gridkv::config::table::ProcessConfig;
 use gridkv::config::{Config, FILE_BACKEND, SCRATCH_BACKEND, is_on_disk};
-use gridkv::{DirectorySurvey, ReplicationMode, StorageKind};
+use gridkv::{DirectorySurvey, EvictionPolicy, ReplicationMode, StorageKind};
 
 use crate::offline;
 
@@ -32,7 +32,7 @@ pub(crate) fn choose(
 ) -> DirectorySurvey {
     let dir = if is_given("dir") { told.cluster.dir.clone() } else { Some(PathBuf::from(DEFAULT_DIR)) };
     let found = dir.as_deref().map(survey).unwrap_or_default();
-    let is_cache = told.node.eviction.to_string().starts_with("allkeys-");
+    let is_cache = told.node.eviction != EvictionPolicy::NoEviction && !told.node.eviction.is_volatile();
     let suits_memory = is_cache || told.cluster.replication == Some(ReplicationMode::Leaderless);
     let has_cluster = told.peer_listen.is_some() && ["peer_listen", "seed", "advertise"].into_iter().any(&is_given);
     let needs_disk = told.fsync.is_some() || !told.backup_interval.is_zero();

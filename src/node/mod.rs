@@ -363,7 +363,7 @@ fn get_catalog(topology: &Topology, inherits_mode: bool) -> Result<Option<Server
     let get = move |core: &CoreRc| {
         drop(cores::spawn_counted(core, async move |core| {
             let got = match catalog::follow::start(core).await {
-                Ok(()) if inherits_mode => catalog::flags::inherit_mode(core).await,
+                Ok(()) if inherits_mode => catalog::server_mode::inherit(core).await,
                 got => got.map(|()| None),
             };
             if got.is_ok() && core.clustered {

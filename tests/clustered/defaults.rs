@@ -106,3 +106,31 @@ fn a_member_logs_a_setting_that_its_cluster_overrules_and_keeps_its_password() {
     let refusal = text(&client.call(&["CONFIG", "SET", "requirepass", ""]));
     assert!(refusal.contains("started with a password"), "{refusal}");
 }
+
+#[test]
+fn a_member_keeps_the_guarantees_that_its_flags_ask_for() {
+    let (one, two) = (Machine::new(), Machine::new());
+    let first = one.start(None, &[]);
+    let mut client = first.connect();
+    check(&mut client, "CONFIG SET refuse-parts no ordered-pipelines no => OK");
+    let flags = ["--refuse-parts=yes", "--pipeline-order=on", "--maxmemory-policy=noeviction"];
+    let second = two.start(Some(&one), &flags);
+    let names = ["refuse-parts", "pipeline-order", "maxmemory-policy"];
+    assert_eq!(names.map(|name| setting(&first, name)), ["no", "off", "noeviction"]);
+    assert!(second.output().contains("admin unset refuse-parts"), "{}", second.output());
+    assert!(!second.output().contains("has no effect, because the cluster"), "{}", second.output());
+    for node in [&first, &second] {
+        let refusal = text(&ask(&mut node.connect(), "CONFIG SET maxmemory-policy allkeys-lru"));
+        assert!(refusal.contains("started with `maxmemory_policy = noeviction`"), "{refusal}");
+    }
+    check(&mut client, "CONFIG SET timeout 60 => OK");
+    assert_eq!(names.map(|name| setting(&second, name)), ["yes", "on", "noeviction"]);
+}
+
+#[test]
+fn a_single_node_gives_up_such_a_guarantee_on_an_order() {
+    let one = Machine::new();
+    let node = one.start(None, &["--maxmemory-policy=noeviction"]);
+    check(&mut node.connect(), "CONFIG SET maxmemory-policy allkeys-lru => OK");
+    assert_eq!(setting(&node, "maxmemory-policy"), "allkeys-lru");
+}

@@ -41,8 +41,21 @@ async fn bytes(core: &CoreRc) -> Option<Vec<u8>> {
     in_thread(move || fs::read(path)).await.ok()
 }
 
-pub(super) async fn read(core: &CoreRc) -> Option<CatalogCopy> {
-    CatalogCopy::from_file(&bytes(core).await?)
+/// The catalog at the head of a log, as far as the log or the node's own directory has it.
+fn whole_in(dir: Option<&Path>, log: &CatalogLog) -> Option<CatalogChange> {
+    let saved = || CatalogCopy::from_file(&fs::read(dir?.join(FILE)).ok()?)?.at_head_of(log);
+    CatalogCopy::default().at_head_of(log).or_else(saved)
+}
+
+/// The same for a node that runs.
+pub(super) async fn own_whole(core: &CoreRc, log: &CatalogLog) -> Option<CatalogChange> {
+    let (file, log) = (path(core), log.clone());
+    in_thread(move || Ok(whole_in(file.as_deref().and_then(Path::parent), &log))).await.ok()?
+}
+
+/// Takes the libraries out of a change.
+pub(super) fn take_libraries(change: &mut CatalogChange) -> impl Iterator<Item = LibraryRecords> {
+    change.functions.drain(..).filter_map(|text| LibraryRecords::read(text.as_bytes()))
 }
 
 pub(super) async fn says_reset(core: &CoreRc) -> bool {
@@ -190,13 +203,7 @@ pub(in crate::commands) async fn keep_restored(core: &CoreRc, changes_default: b
     })
 }
 
-/// The catalog at the head of a log, as far as a node's own directory has it. For the start.
-fn whole_in(dir: Option<&Path>, log: &CatalogLog) -> Option<CatalogChange> {
-    let saved = || CatalogCopy::from_file(&fs::read(dir?.join(FILE)).ok()?)?.at_head_of(log);
-    CatalogCopy::default().at_head_of(log).or_else(saved)
-}
-
-/// Whether that catalog forbids anything to a client who has not logged in.
+/// Whether the catalog in a node's directory forbids anything to a client who has not logged in.
 pub(crate) fn keeps_strangers_out(dir: Option<&Path>, log: &CatalogLog) -> bool {
     let default = whole_in(dir, log).and_then(|mut all| all.users.remove(DEFAULT_USER)?);
     default.is_some_and(|user| user.is_restricted())
@@ -209,8 +216,7 @@ pub(crate) fn move_beside_data(dir: &Path, log: &CatalogLog, data: &Path) -> Res
         let hint = "restore the file; or start once with --backend memory, which says how to go on without them";
         return Err(Error::directory(&file, "is missing or damaged, and had this node's users and settings", hint));
     };
-    let libraries = all.functions.drain(..).filter_map(|text| LibraryRecords::read(text.as_bytes()));
-    let functions = FunctionCatalog::of_all(libraries).to_bytes();
+    let functions = FunctionCatalog::of_all(take_libraries(&mut all)).to_bytes();
     let write = || {
         make_directory(data)?;
         if functions != FunctionCatalog::default().to_bytes() {

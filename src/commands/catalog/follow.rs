@@ -22,7 +22,7 @@ use crate::commands::inquiries::{self, Inquiry, PATIENCE, with_control};
 use crate::commands::{function_file, scripts, view};
 use crate::cores::gather::{each_core, pause_moves};
 use crate::cores::{CoreRc, Counted};
-use crate::data::atomic::libraries::{FunctionCatalog, LibraryRecords};
+use crate::data::atomic::libraries::FunctionCatalog;
 use crate::executor;
 use crate::users::{DEFAULT_USER, NodeUsers};
 
@@ -34,7 +34,7 @@ pub(crate) async fn start(core: &CoreRc) -> Result<(), StartError> {
     let (own, aclfile) = (core.state.borrow().users.clone(), core.state.borrow().settings.config.aclfile.clone());
     if !core.clustered {
         if let Some(all) = files::restored(core)?.filter(|_| aclfile.is_none()) {
-            let overruled = flags::overruled(core, &all, &own);
+            let overruled = flags::overruled(core, &all, &own)?;
             let all = all.then(overruled.clone().unwrap_or_default()).whole();
             if overruled.is_some() {
                 files::replace_restored(core, all.clone()).await?;
@@ -48,7 +48,8 @@ pub(crate) async fn start(core: &CoreRc) -> Result<(), StartError> {
         let step = match whole(core, &log).await {
             Some(all) if aclfile.is_some() && all.users.is_empty() => CatalogStep::End,
             Some(all)
-                if let Some(change) = flags::is_single(core).then(|| flags::overruled(core, &all, &own)).flatten() =>
+                if flags::is_single(core)
+                    && let Some(change) = flags::overruled(core, &all, &own)? =>
             {
                 CatalogStep::Append(change.record(random_seed().max(1)))
             }
@@ -163,10 +164,7 @@ fn spared(core: &CoreRc, records: &[CatalogRecord]) -> Option<u64> {
 
 /// The catalog at the head of a log, from wherever it can be had.
 async fn whole(core: &CoreRc, log: &CatalogLog) -> Option<CatalogChange> {
-    if let Some(all) = CatalogCopy::default().at_head_of(log) {
-        return Some(all);
-    }
-    if let Some(all) = files::read(core).await.and_then(|copy| copy.at_head_of(log)) {
+    if let Some(all) = files::own_whole(core, log).await {
         return Some(all);
     }
     for member in inquiries::others(core) {
@@ -180,8 +178,7 @@ async fn whole(core: &CoreRc, log: &CatalogLog) -> Option<CatalogChange> {
 
 /// Replaces all that the node has by a whole catalog.
 async fn take_whole(core: &CoreRc, head: u64, mut all: CatalogChange, own: &NodeUsers) {
-    let libraries = all.functions.drain(..).filter_map(|bytes| LibraryRecords::read(bytes.as_bytes()));
-    core.topology.scripts.functions.replace(FunctionCatalog::of_all(libraries));
+    core.topology.scripts.functions.replace(FunctionCatalog::of_all(files::take_libraries(&mut all)));
     function_file::note_unsaved(core);
     let removed = {
         let state = core.state.borrow();
@@ -194,7 +191,7 @@ async fn take_whole(core: &CoreRc, head: u64, mut all: CatalogChange, own: &Node
 
 /// Takes over a change. Up to the first wait it is one step, so no copy has a part of it.
 async fn take(core: &CoreRc, head: u64, mut change: CatalogChange, own: &NodeUsers, spared: Option<u64>) {
-    for records in change.functions.drain(..).filter_map(|bytes| LibraryRecords::read(bytes.as_bytes())) {
+    for records in files::take_libraries(&mut change) {
         core.topology.scripts.functions.merge(records);
         function_file::note_unsaved(core);
     }
@@ -253,6 +250,10 @@ async fn apply(core: &CoreRc, before: &CatalogChange, mut change: CatalogChange,
         changes.extend(settings.shared_change(name, value.as_deref()));
         if let Err((name, why)) = settings.check(&changes) {
             tracing::error!(name, why, "this node cannot take a setting of the cluster, and keeps its own value");
+            changes.pop();
+        } else if flags::defend_guarantees(core, &changes).is_err() {
+            let cure = format!("`gridkv-node admin unset {name}` gives each node its own");
+            tracing::warn!(name, cluster = value, "this node keeps its own setting, which protects more: {cure}");
             changes.pop();
         }
     }

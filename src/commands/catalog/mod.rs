@@ -14,14 +14,16 @@
 //! | `spreading` | whether all nodes that run have it |
 //! | `applying` | how all cores get users and settings |
 //! | `flags` | whether a node's own settings or the stored ones hold |
+//! | `server_mode` | the mode of a member that names none |
 //! | `files` | where the catalog is saved, and what backups have of it |
 //! | `orders` | the operator's commands: `SHARE`, `SETTINGS`, `UNSET` |
 
 pub(super) mod applying;
 pub(crate) mod files;
-pub(crate) mod flags;
+mod flags;
 pub(crate) mod follow;
 pub(super) mod orders;
+pub(crate) mod server_mode;
 pub(super) mod spreading;
 
 use std::collections::BTreeMap;
@@ -178,7 +180,7 @@ async fn ask_for_objections(core: &CoreRc, change: &CatalogChange) -> Option<Str
     if default.is_some_and(|user| user.is_restricted()) {
         settings.insert(ANY_LOGIN.to_owned(), None);
     }
-    if let Some(why) = objection(core, &Default::default(), opens) {
+    if let Some(why) = objection(core, &change.settings, opens) {
         return Some(format!("ERR {why}"));
     } else if settings.is_empty() && !opens {
         return None;
@@ -212,7 +214,8 @@ pub(super) fn objection(core: &CoreRc, values: &BTreeMap<String, Option<String>>
     }
     let changes =
         Vec::from_iter(values.iter().filter_map(|(name, value)| settings.shared_change(name, value.as_deref())));
-    settings.check(&changes).err().map(|(name, why)| format!("{name}: {why}"))
+    let checked = settings.check(&changes).map_err(|(name, why)| format!("{name}: {why}"));
+    checked.and_then(|()| flags::defend_guarantees(core, &changes)).err()
 }
 
 /// Shortens a long log, if most voters can save the catalog.

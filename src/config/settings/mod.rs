@@ -9,6 +9,7 @@
 //!
 //! The commands are in `config`; other modules apply the settings.
 
+mod guarantees;
 mod redis_words;
 
 use std::collections::BTreeMap;

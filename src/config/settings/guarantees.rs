@@ -1,0 +1,38 @@
+//! The settings that protect data, and whether a change takes one from a node that was started with it.
+//!
+//! Not here: who may give them up (`commands/catalog/flags.rs`), and passwords (`users`).
+
+use gridkv_engine::evict::EvictionPolicy;
+
+use super::{SettingChange, Settings, written};
+use crate::config::table::SETTINGS;
+use crate::config::{Config, PipelineOrder};
+
+/// Whether a configuration protects in one way.
+type Protects = fn(&Config) -> bool;
+
+/// By the names of [`SETTINGS`].
+const GUARANTEES: [(&str, Protects); 5] = [
+    ("maxmemory_policy", |config| config.eviction == EvictionPolicy::NoEviction),
+    ("refuse_parts", |config| config.limits.refuse_parts),
+    ("pipeline_order", keeps_order),
+    ("ordered_pipelines", keeps_order),
+    ("pubsub_disconnect_on_loss", |config| config.pubsub_disconnect_on_loss),
+];
+
+fn keeps_order(config: &Config) -> bool {
+    config.limits.order() != PipelineOrder::Off
+}
+
+impl Settings {
+    /// The guarantee that was given at the start, still holds, and would end with these changes: `name = value`.
+    pub(crate) fn guarantee_lost_by(&self, changes: &[SettingChange]) -> Option<String> {
+        let mut changed = self.clone();
+        changed.apply(u64::MAX, changes);
+        GUARANTEES.iter().find_map(|(name, protects)| {
+            let place = SETTINGS.iter().position(|it| it.name == *name).expect("each guarantee is a setting");
+            let is_held = self.is_given(place) && protects(self.first()) && protects(&self.config);
+            (is_held && !protects(&changed.config)).then(|| format!("{name} = {}", written(place, self.first())))
+        })
+    }
+}
