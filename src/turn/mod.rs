@@ -378,8 +378,10 @@ impl Core {
                 }
                 if idle_turns == 0 {
                     idle_since = last_look;
-                    let kind = *pause.get_or_insert_with(|| (self.state.borrow().mesh.in_flight() > 0).into());
-                    spin = if has_timed_out { Duration::ZERO } else { habits[kind].spin() };
+                    let state = self.state.borrow();
+                    // While output waits for the log's thread, a spin would only take the CPU from that thread.
+                    let kind = state.gate.is_open().then(|| *pause.get_or_insert((state.mesh.in_flight() > 0).into()));
+                    spin = kind.filter(|_| !has_timed_out).map_or(Duration::ZERO, |kind| habits[kind].spin());
                 }
                 // Other tasks run at least once between two sleeps, if any wants to.
                 if (worked || has_timed_out || idle_turns > 0)
