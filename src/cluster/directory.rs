@@ -288,7 +288,8 @@ fn refuse_second_cluster(dir: &Path) -> Result<(), Error> {
         "belongs to a second cluster, which this node has bootstrapped while its former one still ran",
         &format!(
             "move the directory away, and start the node with `--seed {member}`; `gridkv-node import --keep-existing \
-             OLD_DIR` brings over its keys. To keep the second cluster, remove the file `{SECOND_CLUSTER}`"
+             OLD_DIR` brings over its keys. To keep the second cluster, stop the former one, and remove the file \
+             `{SECOND_CLUSTER}`"
         ),
     ))
 }

@@ -156,7 +156,7 @@ macro_rules! queries {
 }
 
 impl Map {
-    /// Whether any life, present or past, is of another node.
+    /// Whether it lists a life of another node, in any standing.
     pub(crate) fn names_others_than(&self, id: NodeId) -> bool {
         self.members.iter().any(|member| member.about.id != id)
     }
