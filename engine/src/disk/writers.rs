@@ -366,9 +366,13 @@ impl LogThread {
 
     fn on_frame(&mut self, frame: QueuedFrame) -> Result<(), LogFailed> {
         let QueuedFrame { to, mut records, position, synced, hlc, is_sync_due } = frame;
-        let is_other_file = self.group.start.as_ref().is_some_and(|(file, _)| !Arc::ptr_eq(file, &to));
-        if is_other_file || self.group.bytes.len() + records.len() >= LogThreadPlace::LONG_FRAME {
+        let file = self.group.start.as_ref().map(|(file, _)| file).or(self.group.sync.as_ref());
+        // Frames that keep coming must not put the sync of earlier ones off for long.
+        if file.is_some_and(|file| !Arc::ptr_eq(file, &to)) || self.group.sync.is_some() && self.unsynced() > BRIEF_SYNC
+        {
             self.end_group()?;
+        } else if self.group.bytes.len() + records.len() >= LogThreadPlace::LONG_FRAME {
+            self.write_group()?;
         }
         self.place.on_frame(records.len());
         let head = JournalFrame::new(&records, position, synced, hlc, to.salt).to_bytes();
@@ -381,7 +385,6 @@ impl LogThread {
             self.group.bytes.extend_from_slice(&records);
         } else {
             self.write(to, position, [&head, &records])?;
-            self.end_group()?;
         }
         if records.capacity() <= SPARE_BYTES {
             records.clear();
@@ -390,18 +393,26 @@ impl LogThread {
         Ok(())
     }
 
-    /// Writes the frames of the group, and begins or makes its sync.
-    fn end_group(&mut self) -> Result<(), LogFailed> {
+    fn unsynced(&self) -> u64 {
+        self.shared.appended().saturating_sub(self.shared.synced())
+    }
+
+    fn write_group(&mut self) -> Result<(), LogFailed> {
         if let Some((to, position)) = self.group.start.take() {
             let mut bytes = std::mem::take(&mut self.group.bytes);
             self.write(to, position, [&[], &bytes])?;
             bytes.clear();
             self.group.bytes = bytes;
         }
+        Ok(())
+    }
+
+    /// Writes the frames of the group, and begins or makes its sync.
+    fn end_group(&mut self) -> Result<(), LogFailed> {
+        self.write_group()?;
         let Some(log) = self.group.sync.take() else { return Ok(()) };
-        let (appended, synced) = (self.shared.appended(), self.shared.synced());
-        let unsynced = appended.saturating_sub(synced);
-        if synced < self.delegated || unsynced > BRIEF_SYNC {
+        let (appended, unsynced) = (self.shared.appended(), self.unsynced());
+        if self.shared.synced() < self.delegated || unsynced > BRIEF_SYNC {
             self.delegate_sync(log);
             (self.wake)();
         } else if unsynced == 0 || self.shared.sync_upto(&log, appended) {

@@ -41,12 +41,15 @@ fn killed(dir: &Scratch) -> (Vec<u8>, usize, Held) {
 
 #[test]
 fn a_sync_covers_all_frames_that_arrive_during_the_last_one() {
-    let dir = Scratch::new();
-    let mut node = Node::open(&dir, 1).unwrap();
-    let hanging = hang();
-    (0..200).for_each(|key| set(&mut node, key, 100));
-    drop(hanging);
-    assert!((1..=2).contains(&until_synced(&node).syncs));
+    for (frames, len) in [(200, 100), (9, 100_000), (5, 190_000)] {
+        let dir = Scratch::new();
+        let mut node = Node::open(&dir, 1).unwrap();
+        let hanging = hang();
+        (0..frames).for_each(|key| set(&mut node, key, len));
+        drop(hanging);
+        let syncs = until_synced(&node).syncs;
+        assert!((1..=2).contains(&syncs), "{syncs} for frames of {len} bytes");
+    }
 }
 
 #[test]
