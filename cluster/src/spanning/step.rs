@@ -27,8 +27,9 @@ const MARK: [u8; 8] = [254; 8];
 
 /// For how long primaries wait for a coordinator whose work is short. A failover of a frozen node takes less.
 pub const PATIENCE_MS: Millis = 800;
-/// A try that asks for so much patience [is bulk](TxnTry::is_bulk).
-pub const BULK_PATIENCE_MS: Millis = 10_000;
+/// The bit of [`TxnTry::patience_ms`] that makes a try [bulk](TxnTry::is_bulk). The patience itself cannot tell, because
+/// it also grows in an outage.
+pub(super) const BULK: u32 = 1 << 31;
 
 /// The name of a try's field in a ledger: a kind, and the name of the try.
 pub(super) type TryField = [u8; 17];
@@ -48,7 +49,7 @@ pub struct TxnTry {
     pub term: u64,
     /// The version of the layout by which its keys are named.
     pub layout: u64,
-    /// For how long a primary waits for its next step.
+    /// For how long a primary waits for its next step. The highest bit marks it as bulk.
     pub patience_ms: u32,
     /// The life of its coordinator's node.
     pub life: NodeNo,
@@ -74,7 +75,12 @@ impl TxnTry {
 
     /// Whether its work is so large that its steps, and the requests that they hold up, may outlast a timeout.
     pub fn is_bulk(&self) -> bool {
-        Millis::from(self.patience_ms) >= BULK_PATIENCE_MS
+        self.patience_ms & BULK != 0
+    }
+
+    /// Its patience, without that mark.
+    pub(super) fn patience(&self) -> Millis {
+        (self.patience_ms & !BULK).into()
     }
 
     /// The try as one names it who finishes it in the place of its coordinator: without patience.

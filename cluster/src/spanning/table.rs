@@ -248,7 +248,7 @@ impl LockTables {
         for (kind, txn) in
             [HOLDER, OUTCOME].into_iter().flat_map(|kind| tries_of(ledger, kind).map(move |it| (kind, it)))
         {
-            let (field, due_at) = (field_of(kind, &txn), now + Millis::from(txn.patience_ms).min(MOST_PATIENCE_MS));
+            let (field, due_at) = (field_of(kind, &txn), now + txn.patience().min(MOST_PATIENCE_MS));
             let mut seen = before.get(&field).copied().unwrap_or(SeenTry { txn, due_at, report_at: 0 });
             if txn.life != view.me && !view.is_alive(txn.life) {
                 seen.due_at = seen.due_at.min(now);
@@ -522,6 +522,10 @@ fn release(place: &mut StepPlace<'_>, txn: &TxnTry, share: &ShardShare<'_>) -> S
     let staged = unstaged(place, txn, share);
     match drop_lock(place.store, place.shard, txn, place.now.wall) {
         None if !place.planted.has(Bug::ReleaseAnyLock) => StepReply::Absent.into(),
+        // A loss has taken the pieces and left the lock, so the share has not run.
+        Some(_) if staged.is_none() && matches!(share, ShardShare::Staged(_)) => {
+            StepEffect { frees: true, ..StepReply::Absent.into() }
+        }
         locked_at => run_share(place, staged.as_ref().unwrap_or(share), locked_at),
     }
 }

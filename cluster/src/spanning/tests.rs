@@ -111,15 +111,15 @@ fn a_staged_share_runs_once_and_only_whole_and_ends_with_its_lock() {
         primary.says(&txn, TxnStep::Stage(1, b"re"), DONE);
     };
     let commit = |length| TxnStep::Commit { scope: keys(""), own: ShardShare::Staged(length), shares: &[] };
-    for (end, runs) in [
-        (TxnStep::Release(ShardShare::Nothing), 0),
-        (TxnStep::Release(ShardShare::Staged(6)), 0),
-        (TxnStep::Release(ShardShare::Staged(5)), 1),
-        (commit(5), 2),
+    for (end, reply, runs) in [
+        (TxnStep::Release(ShardShare::Nothing), DONE, 0),
+        (TxnStep::Release(ShardShare::Staged(6)), StepReply::Absent, 0),
+        (TxnStep::Release(ShardShare::Staged(5)), DONE, 1),
+        (commit(5), DONE, 2),
     ] {
         stage(&mut primary);
         primary.says(&txn, commit(6), StepReply::Fenced);
-        primary.says(&txn, end, DONE);
+        primary.says(&txn, end, reply);
         primary.says(&txn, TxnStep::Release(ShardShare::Staged(5)), StepReply::Absent);
         assert!(primary.runs == runs && primary.store.ledger(primary.shard).is_none());
     }
@@ -187,6 +187,7 @@ fn a_lock_is_overdue_after_its_patience_or_with_its_coordinator_and_then_stuck()
 /// Shards whose locks take longer than the usual patience. A try that does not ask for more is fenced meanwhile.
 struct SlowShards {
     now: Millis,
+    lock_ms: Millis,
 }
 
 impl TxnHost for SlowShards {
@@ -201,7 +202,8 @@ impl TxnHost for SlowShards {
 
     async fn ask(&mut self, steps: Vec<(ShardId, Vec<u8>)>) -> Vec<StepResult> {
         let (txn, step) = TxnStep::read(&steps[0].1).unwrap();
-        self.now += if matches!(step, TxnStep::Lock(_)) { PATIENCE_MS + 200 } else { 1 };
+        self.now += if matches!(step, TxnStep::Lock(_)) { self.lock_ms } else { 1 };
+        assert!(!txn.is_bulk(), "its patience must not put off the deadlines of other requests");
         let is_fenced = matches!(step, TxnStep::Commit { .. }) && self.now > txn.number + Millis::from(txn.patience_ms);
         vec![Ok(if is_fenced { StepReply::Fenced } else { DONE }.to_bytes())]
     }
@@ -226,10 +228,12 @@ impl TxnWork for OneLock {
 
 #[test]
 fn a_try_that_is_fenced_while_it_gets_its_locks_is_followed_by_one_with_more_patience() {
-    let mut coordinator = TxnCoordinator::new(SlowShards { now: 0 }, 3000, Planted::default());
-    let end = pin!(coordinator.run(&mut OneLock)).poll(&mut Context::from_waker(Waker::noop()));
-    assert!(matches!(end, Poll::Ready(TxnEnd::Committed(_))), "{end:?}");
-    assert_eq!(coordinator.effort.retries, 1);
+    for lock_ms in [PATIENCE_MS + 200, 20_000] {
+        let mut coordinator = TxnCoordinator::new(SlowShards { now: 0, lock_ms }, 3 * lock_ms, Planted::default());
+        let end = pin!(coordinator.run(&mut OneLock)).poll(&mut Context::from_waker(Waker::noop()));
+        assert!(matches!(end, Poll::Ready(TxnEnd::Committed(_))), "{end:?}");
+        assert_eq!(coordinator.effort.retries, 1);
+    }
 }
 
 const SHARDS: u16 = 32;
@@ -249,7 +253,7 @@ impl TxnHost for StalledRival {
     }
 
     fn new_try(&mut self, anchor: ShardId, patience_ms: u32) -> Option<TxnTry> {
-        SlowShards { now: self.now_us }.new_try(anchor, patience_ms)
+        SlowShards { now: self.now_us, lock_ms: 0 }.new_try(anchor, patience_ms)
     }
 
     async fn ask(&mut self, steps: Vec<(ShardId, Vec<u8>)>) -> Vec<StepResult> {
