@@ -339,6 +339,7 @@ impl Core {
         // The reply of a sibling says nothing about the next request, so the wait for it has a habit of its own.
         let mut habits = [habit(self.spin), habit(self.spin)];
         let (mut spin, mut pause) = (self.spin, None::<usize>);
+        let has_one_cpu = std::thread::available_parallelism().is_ok_and(|cpus| cpus.get() == 1);
         let mut posts = PostHistory::default();
         while !self.stopping.get() {
             if timer.is_due(last_look) {
@@ -380,7 +381,8 @@ impl Core {
                     idle_since = last_look;
                     let state = self.state.borrow();
                     // While output waits for the log's thread, a spin would only take the CPU from that thread.
-                    let kind = state.gate.is_open().then(|| *pause.get_or_insert((state.mesh.in_flight() > 0).into()));
+                    let may_spin = !has_one_cpu || state.gate.is_open();
+                    let kind = may_spin.then(|| *pause.get_or_insert((state.mesh.in_flight() > 0).into()));
                     spin = kind.filter(|_| !has_timed_out).map_or(Duration::ZERO, |kind| habits[kind].spin());
                 }
                 // Other tasks run at least once between two sleeps, if any wants to.
