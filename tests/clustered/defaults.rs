@@ -122,6 +122,8 @@ fn a_member_keeps_the_guarantees_that_its_flags_ask_for() {
     for node in [&first, &second] {
         let refusal = text(&ask(&mut node.connect(), "CONFIG SET maxmemory-policy allkeys-lru"));
         assert!(refusal.contains("started with `maxmemory_policy = noeviction`"), "{refusal}");
+        let again = text(&ask(&mut node.connect(), "CONFIG SET refuse-parts no"));
+        assert!(again.contains("started with `refuse_parts = yes`"), "the stored value: {again}");
     }
     check(&mut client, "CONFIG SET timeout 60 => OK");
     assert_eq!(names.map(|name| setting(&second, name)), ["yes", "on", "noeviction"]);

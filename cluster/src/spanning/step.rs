@@ -27,8 +27,8 @@ const MARK: [u8; 8] = [254; 8];
 
 /// For how long primaries wait for a coordinator whose work is short. A failover of a frozen node takes less.
 pub const PATIENCE_MS: Millis = 800;
-/// The bit of [`TxnTry::patience_ms`] that makes a try [bulk](TxnTry::is_bulk). The patience itself cannot tell, because
-/// it also grows in an outage.
+/// The bit of [`TxnTry::patience_ms`] that makes a try [bulk](TxnTry::is_bulk). The patience itself cannot tell,
+/// because it also grows in an outage.
 pub(super) const BULK: u32 = 1 << 31;
 
 /// The name of a try's field in a ledger: a kind, and the name of the try.

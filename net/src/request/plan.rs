@@ -248,7 +248,7 @@ impl KeyPlacement {
             || spec.route == Route::Shard && crosses()
     }
 
-    /// Why a command that is planned as [`RequestPlan::Split`] is not one step, unless the settings have asked for that.
+    /// Why a command that is planned as [`RequestPlan::Split`] is not one step, unless settings ask for that.
     /// Reads stay possible without transactions, so that a cluster that follows a server can be compared with it.
     pub fn why_split(&self, sharing: ShardSharing, spec: &Spec) -> Option<PartsCause> {
         if self.is_all_atomic(sharing) {

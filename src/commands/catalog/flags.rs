@@ -48,7 +48,7 @@ pub(super) fn overruled(
 pub(super) fn defend_guarantees(core: &CoreRc, changes: &[SettingChange]) -> Result<(), String> {
     let lost = core.state.borrow().settings.guarantee_lost_by(changes);
     match lost.filter(|_| !is_single(core)) {
-        Some(given) => Err(format!("it was started with `{given}`: first restart the nodes without that setting")),
+        Some(given) => Err(format!("the node was started with `{given}`: first restart it without that setting")),
         None => Ok(()),
     }
 }

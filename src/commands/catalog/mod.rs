@@ -204,7 +204,7 @@ pub(super) fn objection(core: &CoreRc, values: &BTreeMap<String, Option<String>>
     let asks_for_login =
         own.map_or(settings.config.requirepass.is_some() || settings.config.aclfile.is_some(), |own| own.need_login());
     if opens && asks_for_login && !flags::is_single(core) {
-        return Some("it was started with a password: first restart the nodes without `requirepass`".to_owned());
+        return Some("the node was started with a password: first restart the nodes without `requirepass`".to_owned());
     }
     if let Err(open) = settings.config.find_way_around(true)
         && values.contains_key(ANY_LOGIN)

@@ -24,6 +24,11 @@ fn keeps_order(config: &Config) -> bool {
     config.limits.order() != PipelineOrder::Off
 }
 
+/// Whether the setting at this place of [`SETTINGS`] gives one.
+pub(crate) fn is_guarantee(place: usize) -> bool {
+    GUARANTEES.iter().any(|(name, _)| *name == SETTINGS[place].name)
+}
+
 impl Settings {
     /// The guarantee that was given at the start, still holds, and would end with these changes: `name = value`.
     pub(crate) fn guarantee_lost_by(&self, changes: &[SettingChange]) -> Option<String> {

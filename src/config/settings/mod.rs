@@ -27,6 +27,7 @@ use gridkv_engine::together::TogetherRules;
 use gridkv_net::trust::ClusterSecret;
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::guarantees::is_guarantee;
 use self::redis_words::TUNING;
 pub(crate) use self::redis_words::{REDIS_WORDS, RedisWord, check_tuning};
 use crate::clock;
