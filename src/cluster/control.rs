@@ -409,12 +409,12 @@ impl ControlDriver {
         tracing::error!(
             %member,
             "this node has bootstrapped a new cluster, but its former one still runs, and lacks all that was written \
-             here: start this node again with `--seed {member}`"
+             here: move its directory away, if it has one, and start it again with `--seed {member}`"
         );
         self.disk.mark_second_cluster(member);
         lifecycle.fail(
             "it has bootstrapped a second cluster, because the members of its former one did not reach it in time: \
-             start it again, with one of them as its seed",
+             start it again without its directory, with one of them as its seed",
         );
     }
 

@@ -333,8 +333,8 @@ impl Joining {
     /// Call it when `life` has taken a map. Reports the admission to a new cluster once more than half of the expected
     /// instances have joined it.
     pub(super) fn settle(&mut self, life: &OwnLife, out: &mut ControlOutput) {
-        let has_others = life.map().is_some_and(|map| map.names_others_than(life.about().id));
-        self.old_members.take_if(|old| !old.has_founded() || has_others);
+        let has_others = |map: &Map| map.members.iter().any(|member| member.about.id != life.about().id);
+        self.old_members.take_if(|old| !old.has_founded() || life.map().is_some_and(|map| has_others(map)));
         let has_come = |map: &Map| match self.start {
             Start::Agree { expect, .. } => 2 * usize::from(map.next_no - 1) > expect,
             Start::Found(_) | Start::FoundOrReturn(_) | Start::Join(_) => true,

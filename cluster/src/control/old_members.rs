@@ -12,7 +12,7 @@
 //! ```
 //!
 //! After the founding, a node of another cluster counts only if it cannot be a stranger that was given a wrong seed
-//! since ([`CallerProof`]). That goes on after a restart. Nothing counts once another node has joined.
+//! since ([`CallerProof`]). That goes on after one restart. Nothing counts once another node has joined.
 //!
 //! Not here: how the node asks (`joining`), whom members call ([`crate::busy`]), and how the node stops (the driver).
 

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use gridkv_engine::Millis;
 
-use crate::ids::NodeId;
+use crate::ids::{NodeId, NodeNo};
 use crate::map::{Candidate, Map, NodeStorage, ReplicationMode};
 use crate::quorum::Quorums;
 use crate::{membership, planner, register};
@@ -132,9 +132,14 @@ impl ControlSettings {
         }
         let known = remembered.known();
         // No cluster admits a new node with data.
-        let is_new_with_data = known.is_none() && self.about.storage == NodeStorage::UsedDisk;
+        let is_empty = |about: &Candidate| about.storage != NodeStorage::UsedDisk;
+        // A node that has moved, or has served for longer, may only have got the address of another cluster's member.
+        let has_just_founded = |map: &Map| match &map.members[..] {
+            [only] => only.no == NodeNo(1) && only.about.peer == self.about.peer && is_empty(&only.about),
+            _ => false,
+        };
         if let Start::FoundOrReturn(new) = self.start
-            && (is_new_with_data || known.as_ref().is_some_and(|map| map.names_others_than(self.about.id)))
+            && !known.as_ref().map_or(is_empty(&self.about), has_just_founded)
         {
             self.start = Start::Found(new);
         }

@@ -155,12 +155,5 @@ macro_rules! queries {
     };
 }
 
-impl Map {
-    /// Whether it lists a life of another node, in any standing.
-    pub(crate) fn names_others_than(&self, id: NodeId) -> bool {
-        self.members.iter().any(|member| member.about.id != id)
-    }
-}
-
 queries!(Map, Placement);
 queries!(ReleasedMap, ReleasedPlacement);

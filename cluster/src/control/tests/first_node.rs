@@ -111,6 +111,19 @@ fn late_gossip_counts_also_after_a_restart_of_the_founder() {
     assert!(world.run_until(6000, |world| is_old_member(world, 2) || is_old_member(world, 3)));
 }
 
+/// It may only have got the address of a member that the other cluster has removed.
+#[test]
+fn a_node_that_has_served_for_longer_heeds_no_gossip() {
+    let mut world = founded_beside_old_members();
+    for _ in 0..2 {
+        start_successor(&mut world);
+        assert!(world.run_until(3000, |world| its_cluster(world) == Some(88)));
+        world.run_until(1000, |_| false);
+    }
+    world.cut.clear();
+    assert!(!world.run_until(6000, |world| is_old_member(world, 2) || is_old_member(world, 3)));
+}
+
 /// Any node that was given a wrong seed may have started before this life.
 #[test]
 fn a_node_that_remembers_its_cluster_heeds_no_heartbeat() {
