@@ -187,7 +187,7 @@ impl SmallWorld {
         let (me, owned) = (self.life(node), self.shard.0..self.shard.0 + 1);
         let config = StoreConfig { keyspace: keyspace(), owned: owned.clone(), ..StoreConfig::default() };
         let backend = Registry::default().make("memory-sharded", &config.backend()).expect("it is built in");
-        // Nobody learns of a death or a cut: safety must not depend on that.
+        // Until the end nobody learns of a death or a cut: safety must not depend on that.
         let (alive, map) = ((1..10).map(NodeNo).collect(), self.map.clone());
         let view = View { me, map, alive, owned, isolated: false, quarantined: false, ends_at: None };
         let log = LogShards::new(view, self.limits, self.planted);
@@ -397,6 +397,11 @@ impl SmallWorld {
         self.blocked.clear();
         self.take(StoryStep::Heal);
         self.settle(0);
+        // Progress may depend on that news: beside a void copy, a promotion waits for all replicas that seem alive.
+        let alive = BTreeSet::from_iter(self.nodes.iter().flatten().map(|own| own.me));
+        for node in 0..self.nodes.len() {
+            self.with(node, |own, now, _, out| own.log.on_alive(now, &mut own.store, alive.clone(), out));
+        }
         let (shard, mut patience) = (self.shard, 0..40);
         loop {
             let placement = self.map.placement(shard);
