@@ -68,7 +68,7 @@ pub(super) struct BusyWorld {
     /// By node: from when until when it has had a notice.
     noticed: BTreeMap<usize, Vec<(u64, u64)>>,
     /// While nothing may go wrong: the term of each shard, and the first request that is judged.
-    calm: Option<(Vec<u64>, usize)>,
+    pub(super) calm: Option<(Vec<u64>, usize)>,
     /// The node that is stuck, when it was last excused, and the shards whose primary it was.
     stuck: Option<(usize, u64, Vec<u16>)>,
 }

@@ -275,7 +275,9 @@ impl World {
             Some(result.map_err(|it| if is_certain(it) { StepError::NotDone } else { StepError::Unknown }));
         if post.results.iter().all(Option::is_some) {
             drop(post);
-            let stalls = if self.healed { 0 } else { self.list_options().map_or(0, |options| options.stalls) };
+            // A coordinator that stands still is a fault: its locks may outlast the timeouts of others.
+            let may_stall = !self.healed && self.log.busy.calm.is_none();
+            let stalls = self.list_options().filter(|_| may_stall).map_or(0, |options| options.stalls);
             let longest = if self.chooser.chance(stalls) { 2500 * MS } else { 200 };
             let after = self.chooser.within(1, longest);
             match self.chooser.chance(stalls / 4) {
