@@ -104,6 +104,8 @@ impl Core {
     }
 
     fn begin_snapshot(&mut self) {
+        // Two snapshots would each make the next log, and one would replace the file that the core appends to.
+        self.snapshot = None;
         self.snapshot = Some(Snapshot::begin(&self.log.borrow()).unwrap());
     }
 
