@@ -120,7 +120,10 @@ impl Scenario {
         }
         // None of these gives up the order. Without a sequencer, only unordered pipelines have requests side by side.
         let (chance, has_release) = (&mut Chance::new(seed, "order"), options.old_program.is_some());
-        if !has_release {
+        if has_release {
+            // The release knows that backend by another name.
+            settings.retain(|_, value| *value != "memory-single");
+        } else {
             settings.extend(chance.one_in(8).then_some(("core-ports", "7400")));
             settings.extend((chance.one_in(4) && nodes > 1).then_some(("hot-key-cache", "1mb")));
             settings
