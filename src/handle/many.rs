@@ -30,8 +30,8 @@ use super::transaction::read_exec;
 use super::{check_key, check_value};
 use crate::clients::Caller;
 use crate::coordinate::run_as_one_step;
+use crate::cores::spawn_counted;
 use crate::cores::topology::Topology;
-use crate::cores::{CoreRc, spawn_counted};
 use crate::data::replies::OwnedReply;
 use crate::data::sequenced::CallRun;
 use crate::data::{LOCAL, buffers};
@@ -83,19 +83,13 @@ impl<'k> NamedKeys<'k> {
 }
 
 /// Whether the settings ask for commands like `MSET` in parts. `None` if the cluster has no transactions over several
-/// shards: then [`allows_parts`] tells.
+/// shards: then they go in parts unless the node refuses that.
 fn asks_for_parts(topology: &Topology) -> Option<bool> {
     match topology.flushes.is_shared() {
         false => Some(topology.owners.splits_commands()),
         true if topology.owners.together.is_loose() => Some(true),
         true => topology.owners.spans().then_some(false),
     }
-}
-
-/// Whether a call over several shards of such a cluster goes in parts. Otherwise it is refused.
-fn allows_parts(core: &CoreRc) -> bool {
-    let state = core.state.borrow();
-    state.settings.is_leaderless || !state.settings.config.limits.refuse_parts
 }
 
 /// The replies of a run, in the order of its requests.
@@ -246,7 +240,7 @@ impl GridKv {
     async fn splits(&self) -> Result<bool, Error> {
         match asks_for_parts(self.topology()) {
             Some(splits) => Ok(splits),
-            None => self.lead_on(CoreId(0), async |core| allows_parts(&core)).await,
+            None => self.lead_on(CoreId(0), async |core| !core.state.borrow().refuses_parts()).await,
         }
     }
 
@@ -323,7 +317,7 @@ impl CoreHandle {
     /// The same.
     pub async fn get_many<K: AsRef<[u8]>>(&self, keys: &[K]) -> Result<Values, Error> {
         let core = self.core();
-        let splits = asks_for_parts(&core.topology).unwrap_or_else(|| allows_parts(core));
+        let splits = asks_for_parts(&core.topology).unwrap_or_else(|| !core.state.borrow().refuses_parts());
         if keys.len() <= 1 || splits || self.reads_at_once(keys) {
             return self.get_many_in_parts(keys).await;
         }

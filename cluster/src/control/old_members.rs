@@ -54,8 +54,7 @@ pub(super) enum CallerProof {
 pub(super) struct OldMembers {
     /// When the node founds its cluster. `None` until it has begun to listen.
     found_at: Option<Millis>,
-    has_founded: bool,
-    /// Calls with less proof do not count.
+    /// Calls with less proof do not count. Before the founding all do.
     least_proof: CallerProof,
     /// When each address has last called.
     callers: BTreeMap<SocketAddr, Millis>,
@@ -64,7 +63,7 @@ pub(super) struct OldMembers {
 impl OldMembers {
     /// For a founder that has restarted. A stranger may be older than this process, too.
     pub(super) fn after_restart() -> OldMembers {
-        OldMembers { has_founded: true, least_proof: CallerProof::KnowsAddress, ..OldMembers::default() }
+        OldMembers { least_proof: CallerProof::KnowsAddress, ..OldMembers::default() }
     }
 
     /// Returns whether the caller is new, and should be contacted now.
@@ -80,25 +79,25 @@ impl OldMembers {
 
     /// Returns when to look again, or `None` if the node founds its cluster now or has done so.
     pub(super) fn on_deadline(&mut self, now: Millis) -> Option<Millis> {
-        if !self.has_founded && *self.found_at.get_or_insert(now + LISTEN_MS) <= now {
-            (self.has_founded, self.least_proof) = (true, CallerProof::IsOlder);
+        if !self.has_founded() && *self.found_at.get_or_insert(now + LISTEN_MS) <= now {
+            self.least_proof = CallerProof::IsOlder;
             self.callers.clear();
         }
-        self.found_at.filter(|_| !self.has_founded)
+        self.found_at.filter(|_| !self.has_founded())
     }
 
     pub(super) fn has_founded(&self) -> bool {
-        self.has_founded
+        self.least_proof > CallerProof::None
     }
 
     /// The addresses to ask for admission.
     pub(super) fn to_ask(&self) -> impl Iterator<Item = SocketAddr> {
-        self.callers.keys().copied().filter(|_| !self.has_founded)
+        self.callers.keys().copied().filter(|_| !self.has_founded())
     }
 
     /// Whether an old member has lately called from this address, too late to prevent the founding.
     pub(super) fn came_late(&self, now: Millis, from: SocketAddr) -> bool {
-        self.has_founded && self.callers.get(&from).is_some_and(|at| at + SILENT_MS > now)
+        self.has_founded() && self.callers.get(&from).is_some_and(|at| at + SILENT_MS > now)
     }
 }
 
