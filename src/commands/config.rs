@@ -14,7 +14,7 @@ use crate::clients::Caller;
 use crate::cluster::catalog::CatalogChange;
 use crate::commands::{Answered, Refused, acl, catalog, view};
 use crate::config::SystemMemory;
-use crate::config::settings::{Parameter, RedisWord, SettingChange, Settings, advice, check_tuning, is_guarantee};
+use crate::config::settings::{Parameter, RedisWord, SettingChange, Settings, advice, check_tuning};
 use crate::config::table::{SETTINGS, SettingPlace};
 use crate::cores::CoreRc;
 use crate::cores::gather::each_core;
@@ -111,8 +111,7 @@ fn shared_change(core: &CoreRc, changes: &[SettingChange], all: &CatalogChange) 
         if is_password(place) {
             let password = settings.config.requirepass.as_ref().map(|password| password.as_bytes());
             change.users = acl::shared_change(&state, &state.users.with_password(password), all)?;
-        } else if all.settings.get(&name) != Some(&value) || is_guarantee(place) {
-            // A member may have refused the stored value of a guarantee, so its objection must be heard again.
+        } else if all.settings.get(&name) != Some(&value) {
             change.settings.insert(name, value);
         }
     }

@@ -108,25 +108,44 @@ fn a_member_logs_a_setting_that_its_cluster_overrules_and_keeps_its_password() {
 }
 
 #[test]
-fn a_member_keeps_the_guarantees_that_its_flags_ask_for() {
+fn a_member_gets_the_guarantees_that_its_flags_ask_for_from_its_whole_cluster() {
     let (one, two) = (Machine::new(), Machine::new());
     let first = one.start(None, &[]);
     let mut client = first.connect();
-    check(&mut client, "CONFIG SET refuse-parts no ordered-pipelines no => OK");
+    check(&mut client, "CONFIG SET refuse-parts no ordered-pipelines no maxmemory-policy allkeys-lru => OK");
     let flags = ["--refuse-parts=yes", "--pipeline-order=on", "--maxmemory-policy=noeviction"];
     let second = two.start(Some(&one), &flags);
-    let names = ["refuse-parts", "pipeline-order", "maxmemory-policy"];
-    assert_eq!(names.map(|name| setting(&first, name)), ["no", "off", "noeviction"]);
-    assert!(second.output().contains("admin unset refuse-parts"), "{}", second.output());
+    let values = |node| ["refuse-parts", "pipeline-order", "maxmemory-policy"].map(|name| setting(node, name));
+    assert_eq!(values(&second), ["yes", "on", "noeviction"]);
+    until("the first node has them", || (values(&first) == values(&second)).then_some(()));
+    assert!(second.output().contains("replaces the CONFIG SET of the cluster"), "{}", second.output());
     assert!(!second.output().contains("has no effect, because the cluster"), "{}", second.output());
     for node in [&first, &second] {
         let refusal = text(&ask(&mut node.connect(), "CONFIG SET maxmemory-policy allkeys-lru"));
         assert!(refusal.contains("started with `maxmemory_policy = noeviction`"), "{refusal}");
-        let again = text(&ask(&mut node.connect(), "CONFIG SET refuse-parts no"));
-        assert!(again.contains("started with `refuse_parts = yes`"), "the stored value: {again}");
+        let refusal = text(&ask(&mut node.connect(), "CONFIG SET refuse-parts no"));
+        assert!(refusal.contains("started with `refuse_parts = yes`"), "{refusal}");
     }
-    check(&mut client, "CONFIG SET timeout 60 => OK");
-    assert_eq!(names.map(|name| setting(&second, name)), ["yes", "on", "noeviction"]);
+    check(&mut client, "CONFIG SET timeout 60 pipeline-order auto => OK");
+    assert_eq!(values(&second), ["yes", "auto", "noeviction"]);
+}
+
+/// The primaries on the other nodes would evict its keys.
+#[test]
+fn a_member_that_could_not_object_turns_eviction_off_again() {
+    let machines = [(); 3].map(|()| Machine::new());
+    let first = machines[0].start(None, &[]);
+    let _second = machines[1].start(Some(&machines[0]), &[]);
+    let third = machines[2].start(Some(&machines[0]), &["--maxmemory-policy=noeviction"]);
+    until("a node may fail", || (first.status()["failures_tolerated"] == 1).then_some(()));
+    third.signal(libc::SIGSTOP);
+    until("the others take the change", || {
+        (!ask(&mut first.connect(), "CONFIG SET maxmemory-policy allkeys-lru").is_error()).then_some(())
+    });
+    assert_eq!(setting(&first, "maxmemory-policy"), "allkeys-lru");
+    third.signal(libc::SIGCONT);
+    until("the first node evicts no more", || (setting(&first, "maxmemory-policy") == "noeviction").then_some(()));
+    assert_eq!(setting(&third, "maxmemory-policy"), "noeviction");
 }
 
 #[test]

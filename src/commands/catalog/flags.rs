@@ -3,13 +3,13 @@
 //! | the node | a stored value that differs from a given one |
 //! |---|---|
 //! | is the only one of its cluster | is removed, as a restart of Redis forgets a `CONFIG SET` |
-//! | has other members | holds, and is logged; but the node keeps its password and its guarantees |
+//! | has other members | holds, and is logged; but the node keeps its password and its `guarantees` |
 
 use crate::StartError;
 use crate::clock::random_seed;
 use crate::cluster::catalog::CatalogChange;
+use crate::commands::inquiries::with_control;
 use crate::commands::view;
-use crate::config::settings::SettingChange;
 use crate::cores::CoreRc;
 use crate::users::NodeUsers;
 
@@ -44,22 +44,10 @@ pub(super) fn overruled(
     Ok((change != CatalogChange::default()).then_some(change))
 }
 
-/// Why a member cannot take these changes from its cluster. A single node can: nobody else has ordered them.
-pub(super) fn defend_guarantees(core: &CoreRc, changes: &[SettingChange]) -> Result<(), String> {
-    let lost = core.state.borrow().settings.guarantee_lost_by(changes);
-    match lost.filter(|_| !is_single(core)) {
-        Some(given) => Err(format!("the node was started with `{given}`: first restart it without that setting")),
-        None => Ok(()),
-    }
-}
-
 /// Logs the settings of a member that the values of its cluster replace.
-pub(super) fn tell_differences(core: &CoreRc, all: &CatalogChange) {
-    let settings = &core.state.borrow().settings;
-    for (name, given, cluster) in settings.differing_from(&all.settings) {
-        if defend_guarantees(core, settings.shared_change(name, Some(cluster)).as_slice()).is_err() {
-            continue;
-        }
+pub(super) fn tell_differences(core: &CoreRc) {
+    let all = with_control(core, |control| control.catalog.copy.clone()).flatten().unwrap_or_default().all;
+    for (name, given, cluster) in core.state.borrow().settings.differing_from(&all.settings) {
         let cure = format!("`gridkv-node admin unset {name}` gives each node its own");
         tracing::warn!(name, given, cluster, "this node's setting has no effect, because the cluster has one: {cure}");
     }

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use gridkv_cluster::map::{CatalogLog, CatalogRecord, CatalogStep, MapProposal};
 
-use super::{AT_START, applying, epoch, files, flags, log, objection};
+use super::{AT_START, applying, epoch, files, flags, guarantees, log, objection};
 use crate::StartError;
 use crate::clock::random_seed;
 use crate::cluster::catalog::{CatalogChange, CatalogCopy};
@@ -54,7 +54,6 @@ pub(crate) async fn start(core: &CoreRc) -> Result<(), StartError> {
                 CatalogStep::Append(change.record(random_seed().max(1)))
             }
             Some(all) => {
-                flags::tell_differences(core, &all);
                 if let Some(aclfile) = &aclfile {
                     tracing::warn!(
                         ?aclfile,
@@ -89,12 +88,13 @@ pub(crate) async fn start(core: &CoreRc) -> Result<(), StartError> {
         }
     }
     with_control(core, |control| control.catalog.own_users = Some(own));
-    while !catch_up(core).await {
+    while !agrees(core).await {
         if began.elapsed() > AT_START || core.stopping() {
             return Err(files::lost(core));
         }
         executor::sleep(RETRY).await;
     }
+    flags::tell_differences(core);
     scripts::fetch(core, inquiries::others(core)).await;
     Ok(())
 }
@@ -103,11 +103,16 @@ pub(crate) async fn start(core: &CoreRc) -> Result<(), StartError> {
 pub(crate) async fn on_new_log(core: CoreRc) {
     let (core, _working) = (&core, Counted::new(&core));
     if with_control(core, |control| std::mem::replace(&mut control.catalog.is_following, true)) == Some(false) {
-        while !catch_up(core).await && !core.stopping() {
+        while !agrees(core).await && !core.stopping() {
             executor::sleep(RETRY).await;
         }
         with_control(core, |control| control.catalog.is_following = false);
     }
+}
+
+/// Catches up. Returns whether that is done, and the catalog has this node's guarantees.
+async fn agrees(core: &CoreRc) -> bool {
+    catch_up(core).await && guarantees::reclaim(core).await
 }
 
 /// Returns whether the cores have the catalog of the newest map. Those of a node that is starting have not.
@@ -251,12 +256,9 @@ async fn apply(core: &CoreRc, before: &CatalogChange, mut change: CatalogChange,
         if let Err((name, why)) = settings.check(&changes) {
             tracing::error!(name, why, "this node cannot take a setting of the cluster, and keeps its own value");
             changes.pop();
-        } else if flags::defend_guarantees(core, &changes).is_err() {
-            let cure = format!("`gridkv-node admin unset {name}` gives each node its own");
-            tracing::warn!(name, cluster = value, "this node keeps its own setting, which protects more: {cure}");
-            changes.pop();
         }
     }
+    guarantees::keep(core, &mut changes);
     if !changes.is_empty() {
         applying::give_settings(core, changes).await;
     }

@@ -14,6 +14,7 @@
 //! | `spreading` | whether all nodes that run have it |
 //! | `applying` | how all cores get users and settings |
 //! | `flags` | whether a node's own settings or the stored ones hold |
+//! | `guarantees` | the settings of a member that its cluster cannot take from it |
 //! | `server_mode` | the mode of a member that names none |
 //! | `files` | where the catalog is saved, and what backups have of it |
 //! | `orders` | the operator's commands: `SHARE`, `SETTINGS`, `UNSET` |
@@ -22,6 +23,7 @@ pub(super) mod applying;
 pub(crate) mod files;
 mod flags;
 pub(crate) mod follow;
+mod guarantees;
 pub(super) mod orders;
 pub(crate) mod server_mode;
 pub(super) mod spreading;
@@ -212,10 +214,9 @@ pub(super) fn objection(core: &CoreRc, values: &BTreeMap<String, Option<String>>
     {
         return Some(format!("{}: {GIVE_SECRET}", open.problem));
     }
-    let changes =
-        Vec::from_iter(values.iter().filter_map(|(name, value)| settings.shared_change(name, value.as_deref())));
-    let checked = settings.check(&changes).map_err(|(name, why)| format!("{name}: {why}"));
-    checked.and_then(|()| flags::defend_guarantees(core, &changes)).err()
+    let changes = settings.shared_changes(values);
+    let refusal = settings.check(&changes).err().map(|(name, why)| format!("{name}: {why}"));
+    refusal.or_else(|| guarantees::objection(core, &changes))
 }
 
 /// Shortens a long log, if most voters can save the catalog.

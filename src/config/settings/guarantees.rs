@@ -1,6 +1,6 @@
 //! The settings that protect data, and whether a change takes one from a node that was started with it.
 //!
-//! Not here: who may give them up (`commands/catalog/flags.rs`), and passwords (`users`).
+//! Not here: who may give them up (`commands/catalog/guarantees.rs`), and passwords (`users`).
 
 use gridkv_engine::evict::EvictionPolicy;
 
@@ -24,20 +24,17 @@ fn keeps_order(config: &Config) -> bool {
     config.limits.order() != PipelineOrder::Off
 }
 
-/// Whether the setting at this place of [`SETTINGS`] gives one.
-pub(crate) fn is_guarantee(place: usize) -> bool {
-    GUARANTEES.iter().any(|(name, _)| *name == SETTINGS[place].name)
-}
-
 impl Settings {
-    /// The guarantee that was given at the start, still holds, and would end with these changes: `name = value`.
-    pub(crate) fn guarantee_lost_by(&self, changes: &[SettingChange]) -> Option<String> {
+    /// The guarantees that were given at the start, still hold, and would end with these changes. Each has its place in
+    /// [`SETTINGS`], and its value of the start.
+    pub(crate) fn guarantees_lost_by(&self, changes: &[SettingChange]) -> Vec<SettingChange> {
         let mut changed = self.clone();
         changed.apply(u64::MAX, changes);
-        GUARANTEES.iter().find_map(|(name, protects)| {
+        let if_lost = |(name, protects): &(&str, Protects)| {
             let place = SETTINGS.iter().position(|it| it.name == *name).expect("each guarantee is a setting");
             let is_held = self.is_given(place) && protects(self.first()) && protects(&self.config);
-            (is_held && !protects(&changed.config)).then(|| format!("{name} = {}", written(place, self.first())))
-        })
+            (is_held && !protects(&changed.config)).then(|| (place, written(place, self.first())))
+        };
+        GUARANTEES.iter().filter_map(if_lost).collect()
     }
 }

@@ -27,7 +27,6 @@ use gridkv_engine::together::TogetherRules;
 use gridkv_net::trust::ClusterSecret;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::guarantees::is_guarantee;
 use self::redis_words::TUNING;
 pub(crate) use self::redis_words::{REDIS_WORDS, RedisWord, check_tuning};
 use crate::clock;
@@ -307,6 +306,11 @@ impl Settings {
             return None;
         };
         Some((place, value.map_or_else(|| written(place, &self.facts.first), str::to_owned)))
+    }
+
+    /// The same for several.
+    pub(crate) fn shared_changes(&self, values: &BTreeMap<String, Option<String>>) -> Vec<SettingChange> {
+        values.iter().filter_map(|(name, value)| self.shared_change(name, value.as_deref())).collect()
     }
 
     /// The stored settings for which this node was started with another value: name, given value, stored value.
