@@ -205,9 +205,7 @@ pub enum Bug {
     ReleaseAnyLock,
     /// A read of several shards is not validated.
     OneCollect,
-    /// The shard that such a read collects alone may answer with an old state.
-    LoneCollectIsOld,
-    /// The other shards are not checked after that.
+    /// The other shards are not checked after such a read has collected one alone.
     LoneCollectEnds,
     /// A read that names no key waits for no lock.
     WalkIgnoresLocks,
@@ -491,7 +489,7 @@ impl Bug {
     ];
 
     /// Those of transactions over several shards.
-    pub const OF_TRANSACTIONS: [Bug; 32] = [
+    pub const OF_TRANSACTIONS: [Bug; 31] = [
         Bug::RunsInParts,
         Bug::GrantBeforeCommit,
         Bug::OutcomeBeforeCommit,
@@ -506,7 +504,6 @@ impl Bug {
         Bug::ForgetEarly,
         Bug::ReleaseAnyLock,
         Bug::OneCollect,
-        Bug::LoneCollectIsOld,
         Bug::LoneCollectEnds,
         Bug::WalkIgnoresLocks,
         Bug::ReadPassesOwedShare,

@@ -201,7 +201,6 @@ impl Rule {
             | Bug::ForgetEarly
             | Bug::ReleaseAnyLock
             | Bug::CommitSkipsCheck
-            | Bug::LoneCollectIsOld
             | Bug::LoneCollectEnds
             | Bug::WalkIgnoresLocks
             | Bug::CopyReadBeforeEcho

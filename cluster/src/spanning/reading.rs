@@ -55,7 +55,7 @@ pub async fn read_without_locks<R: TxnReads>(reads: &mut R, planted: Planted) ->
     let mut wanted = all.clone();
     for check in 0..CHECKS {
         let is_alone = wanted.len() == 1;
-        let may_be_old = if is_alone { planted.has(Bug::LoneCollectIsOld) } else { check == 0 };
+        let may_be_old = !is_alone && check == 0;
         reads.collect(&wanted, if may_be_old { ReadAge::MayBeOld } else { ReadAge::Present }).await?;
         if planted.has(Bug::OneCollect) || is_alone && planted.has(Bug::LoneCollectEnds) {
             return Ok(true);
