@@ -29,7 +29,7 @@ use gridkv_engine::Millis;
 use gridkv_engine::hash::ShardId;
 
 pub use super::step::PATIENCE_MS;
-use super::step::{BULK, LockScope, ShardShare, StepReply, TxnStep, TxnTry};
+use super::step::{BULK_PATIENCE_MS, LockScope, ShardShare, StepReply, TxnStep, TxnTry};
 use super::table::OverdueTxn;
 use crate::planted::{Bug, Planted};
 
@@ -45,8 +45,6 @@ const PIECE_BYTES: usize = 1 << 20;
 const WAVE_BYTES: usize = 4 << 20;
 /// Work of this [weight](TxnWork::weight) is bulk. It gets a further millisecond for so much weight.
 const BULK_WEIGHT: usize = 4 << 20;
-/// The least patience that such work asks for.
-const BULK_PATIENCE_MS: Millis = 10_000;
 const WEIGHT_PER_MS: usize = 2 << 10;
 /// The time of so many tries of bulk work does not count if they are fenced, as by a new primary of their anchor.
 const FENCED_BULK_TRIES: u64 = 2;
@@ -248,7 +246,7 @@ impl<H: TxnHost> TxnCoordinator<H> {
         }
         loop {
             let (anchor, wanted) = work.plan(self.busy);
-            let patience = self.patience_ms.min((!BULK).into()) as u32 | if is_bulk { BULK } else { 0 };
+            let patience = u32::try_from(self.patience_ms).unwrap_or(u32::MAX) & !1 | u32::from(is_bulk);
             let Some(txn) = self.host.new_try(anchor, patience) else {
                 return TxnEnd::Unreachable;
             };

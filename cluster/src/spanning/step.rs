@@ -27,9 +27,8 @@ const MARK: [u8; 8] = [254; 8];
 
 /// For how long primaries wait for a coordinator whose work is short. A failover of a frozen node takes less.
 pub const PATIENCE_MS: Millis = 800;
-/// The bit of [`TxnTry::patience_ms`] that makes a try [bulk](TxnTry::is_bulk). The patience itself cannot tell,
-/// because it also grows in an outage.
-pub(super) const BULK: u32 = 1 << 31;
+/// The least patience of a try that [is bulk](TxnTry::is_bulk).
+pub(super) const BULK_PATIENCE_MS: Millis = 10_000;
 
 /// The name of a try's field in a ledger: a kind, and the name of the try.
 pub(super) type TryField = [u8; 17];
@@ -49,7 +48,8 @@ pub struct TxnTry {
     pub term: u64,
     /// The version of the layout by which its keys are named.
     pub layout: u64,
-    /// For how long a primary waits for its next step. The highest bit marks it as bulk.
+    /// For how long a primary waits for its next step. Only bulk work asks for a long and odd time: the length
+    /// alone cannot tell, because it also grows in an outage.
     pub patience_ms: u32,
     /// The life of its coordinator's node.
     pub life: NodeNo,
@@ -75,12 +75,7 @@ impl TxnTry {
 
     /// Whether its work is so large that its steps, and the requests that they hold up, may outlast a timeout.
     pub fn is_bulk(&self) -> bool {
-        self.patience_ms & BULK != 0
-    }
-
-    /// Its patience, without that mark.
-    pub(super) fn patience(&self) -> Millis {
-        (self.patience_ms & !BULK).into()
+        self.patience_ms % 2 == 1 && Millis::from(self.patience_ms) >= BULK_PATIENCE_MS
     }
 
     /// The try as one names it who finishes it in the place of its coordinator: without patience.

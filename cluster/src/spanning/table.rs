@@ -248,7 +248,7 @@ impl LockTables {
         for (kind, txn) in
             [HOLDER, OUTCOME].into_iter().flat_map(|kind| tries_of(ledger, kind).map(move |it| (kind, it)))
         {
-            let (field, due_at) = (field_of(kind, &txn), now + txn.patience().min(MOST_PATIENCE_MS));
+            let (field, due_at) = (field_of(kind, &txn), now + Millis::from(txn.patience_ms).min(MOST_PATIENCE_MS));
             let mut seen = before.get(&field).copied().unwrap_or(SeenTry { txn, due_at, report_at: 0 });
             if txn.life != view.me && !view.is_alive(txn.life) {
                 seen.due_at = seen.due_at.min(now);
