@@ -169,6 +169,15 @@ fn clients_see_one_plain_server_until_a_setting_asks_for_more_and_the_directory_
 }
 
 #[test]
+fn a_flag_beats_what_config_set_has_stored_under_both_names_of_the_order() {
+    let folder = Scratch::new("defaults");
+    life(&folder, &[], "CONFIG SET pipeline-order off => OK");
+    for flags in [&["--pipeline-order", "auto"][..], &[]] {
+        life(&folder, flags, "CONFIG GET pipeline-order => pipeline-order auto");
+    }
+}
+
+#[test]
 fn the_flags_of_a_single_node_beat_what_config_set_has_stored() {
     for kind in [&[][..], &["--peer-listen", "none"]] {
         let folder = Scratch::new("defaults");
