@@ -21,7 +21,7 @@ use crate::cluster::control::ControlDriver;
 use crate::commands::inquiries::{self, Inquiry, PATIENCE, with_control};
 use crate::commands::{function_file, scripts, view};
 use crate::cores::gather::{each_core, pause_moves};
-use crate::cores::{CoreRc, Counted};
+use crate::cores::{CoreRc, Counted, spawn_counted};
 use crate::data::atomic::libraries::FunctionCatalog;
 use crate::executor;
 use crate::users::{DEFAULT_USER, NodeUsers};
@@ -88,11 +88,14 @@ pub(crate) async fn start(core: &CoreRc) -> Result<(), StartError> {
         }
     }
     with_control(core, |control| control.catalog.own_users = Some(own));
-    while !agrees(core).await {
+    while !catch_up(core).await {
         if began.elapsed() > AT_START || core.stopping() {
             return Err(files::lost(core));
         }
         executor::sleep(RETRY).await;
+    }
+    if !agrees(core).await {
+        drop(spawn_counted(core, async |core| on_new_log(core.clone()).await));
     }
     flags::tell_differences(core);
     scripts::fetch(core, inquiries::others(core)).await;
@@ -112,7 +115,13 @@ pub(crate) async fn on_new_log(core: CoreRc) {
 
 /// Catches up. Returns whether that is done, and the catalog has this node's guarantees.
 async fn agrees(core: &CoreRc) -> bool {
-    catch_up(core).await && guarantees::reclaim(core).await
+    while catch_up(core).await {
+        match guarantees::reclaim(core).await {
+            Ok(was_missing) if was_missing => {}
+            reclaimed => return reclaimed.is_ok(),
+        }
+    }
+    false
 }
 
 /// Returns whether the cores have the catalog of the newest map. Those of a node that is starting have not.

@@ -7,9 +7,10 @@
 //!
 //! Not here: which settings are guarantees (`config/settings/guarantees.rs`), and all other settings (`flags`).
 
-use super::{agree, flags};
+use super::{agree, flags, trim};
 use crate::clock::random_seed;
 use crate::cluster::catalog::CatalogChange;
+use crate::commands::Refused;
 use crate::commands::inquiries::with_control;
 use crate::config::settings::{Parameter, SettingChange};
 use crate::config::table::SETTINGS;
@@ -36,12 +37,15 @@ pub(super) fn keep(core: &CoreRc, changes: &mut Vec<SettingChange>) {
     }
 }
 
-/// Returns whether the catalog that this node follows has its guarantees. If not, it tries to change that.
-pub(super) async fn reclaim(core: &CoreRc) -> bool {
+/// Gives the catalog that this node follows its guarantees. Returns whether any was missing.
+///
+/// # Errors
+/// The voters have not taken the change.
+pub(super) async fn reclaim(core: &CoreRc) -> Result<bool, Refused> {
     let missing = |all: &CatalogChange| lost_by(core, &core.state.borrow().settings.shared_changes(&all.settings));
     let all = with_control(core, |control| control.catalog.copy.clone()).flatten().unwrap_or_default().all;
     if missing(&all).is_empty() {
-        return true;
+        return Ok(false);
     }
     let plan = |core: &CoreRc, all: Option<&CatalogChange>| {
         let (own, settings) = (all.map(missing).unwrap_or_default(), &core.state.borrow().settings);
@@ -50,9 +54,10 @@ pub(super) async fn reclaim(core: &CoreRc) -> bool {
         Ok((CatalogChange { settings, ..CatalogChange::default() }, own))
     };
     let _turn = core.topology.catalog_changes.take().await;
-    for (place, value) in agree(core, random_seed().max(1), plan).await.unwrap_or_default() {
+    trim(core).await;
+    for (place, value) in agree(core, random_seed().max(1), plan).await? {
         let name = SETTINGS[place].name;
         tracing::warn!(name, value, "this node's setting protects data, so it replaces the CONFIG SET of the cluster");
     }
-    false
+    Ok(true)
 }
