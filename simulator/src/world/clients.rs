@@ -210,7 +210,10 @@ impl World {
         let Op { client, node, key, is_counter, asked, call, .. } = *record;
         // A command waits for its orderer, which reads and writes.
         let most = 2 * self.options.timeout_ms + self.options.again_ms + 1_000;
-        if self.time - call > most * MS && self.nodes[node].stood_until <= call {
+        // After a switch, the log allows for far peers, and each order of a hand-over gives requests a whole timeout.
+        let most = most + self.log.allowance_ms;
+        let began = self.log.renewed_at.get(&node).map_or(call, |at| call.max(*at));
+        if self.time - began > most * MS && self.nodes[node].stood_until <= call {
             let what = format!("past its deadline: {:?}", self.history.ops[op]);
             return self.violate(Rule::Liveness, what);
         }

@@ -265,6 +265,7 @@ impl World {
         while log.has_work() || store.recorder().has_changes() {
             log.turn(now, store, &mut runner, out);
         }
+        self.log.allowance_ms = self.log.allowance_ms.max(log.allowance_ms());
         for (token, came) in runner.ended {
             match self.nodes[node].pending.remove(&token) {
                 Some(Pending::Plain(op)) => self.end(op, came),

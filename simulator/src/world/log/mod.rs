@@ -132,7 +132,7 @@ pub(super) struct LogWorld {
     /// Whether the trouble of a real network is there.
     is_troubled: bool,
     /// The most by which any core has put deadlines off for its distance from others.
-    allowance_ms: u64,
+    pub(super) allowance_ms: u64,
     /// By node: when the order of a hand-over has last given its requests a whole timeout.
     pub(super) renewed_at: BTreeMap<usize, u64>,
     /// The fault that waits for the answer to a write.
