@@ -63,10 +63,14 @@ pub(super) async fn timed_final_reads(
     stage.simulation.sleep(QUIET).await;
     let (mut client, mut replies) = (Client::new(stage, "final reads"), Vec::new());
     let requests = Vec::from_iter(commands.into_iter().map(|it| Request::single(stage.next_id(), it)));
-    for Exchange { attempt, reply, .. } in client.connected().await.send(&requests).await {
-        match reply {
-            Some(reply) => replies.push((attempt, reply)),
-            None => stage.give_up(Violation::new("progress", "a final read has failed", [attempt.id])).await,
+    // A node may close a client whose long replies do not fit into a small limit together.
+    let at_once = if stage.scenario.sets("maxmemory-clients") { 1 } else { requests.len().max(1) };
+    for requests in requests.chunks(at_once) {
+        for Exchange { attempt, reply, .. } in client.connected().await.send(requests).await {
+            match reply {
+                Some(reply) => replies.push((attempt, reply)),
+                None => stage.give_up(Violation::new("progress", "a final read has failed", [attempt.id])).await,
+            }
         }
     }
     replies
