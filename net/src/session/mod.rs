@@ -431,6 +431,11 @@ impl Session {
             && (has_all && self.input_bytes() == 0 || self.may_wait_for_ever())
     }
 
+    /// Whether it waits in a blocking command, such as `BLPOP`.
+    pub fn is_blocked(&self) -> bool {
+        self.barrier.slot.is_some() && self.client.last.is_some_and(|last| last.spec().categories.contains("blocking"))
+    }
+
     /// Whether its last command is a wait that need not end, and takes nothing: one like `WAIT`.
     pub fn may_wait_for_ever(&self) -> bool {
         let may_never_end = |spec: &Spec| spec.categories.contains("blocking") && !spec.awaits_keys();

@@ -333,7 +333,9 @@ impl ConnectionTable {
         // session waits for comes without the client, so little needs to be held meanwhile.
         let lacks = conn.memory.lacks() || !conn.returned.is_empty() || conn.has_long_reply;
         let for_client = session.waits_for_client(conn.out.len(), high_water) || lacks && conn.sending > 0;
-        let enough = if for_client { conn.held > allowance } else { session.input_bytes() > most_waiting };
+        // A blocking command may wait for ever, and the end of its client shows only behind all of its input.
+        let reads_on = for_client || session.is_blocked() && self.saturated_at.is_none();
+        let enough = if reads_on { conn.held > allowance } else { session.input_bytes() > most_waiting };
         // The shares of all clients do not fit beside the replies that they wait for.
         let enough = enough || self.budget.is_crowded() && session.input_bytes() > TIGHT_OUTPUT;
         let pause = conn.stalled && (enough || conn.memory.waits_for_others() || session.input_bytes() > most_input);

@@ -226,6 +226,16 @@ fn a_reader_outlasts_its_stream() {
 }
 
 #[test]
+fn a_close_is_noticed_behind_many_commands() {
+    let node = &Node::with_cores(2);
+    let mut client = blocked(node, "BLPOP jobs 0");
+    client.send_raw(&encode(&["ECHO", &"x".repeat(1000)]).repeat(4000));
+    drop(client);
+    until_blocked(node, 0);
+    assert_eq!(run(node, "RPUSH jobs job; LLEN jobs"), "1; 1");
+}
+
+#[test]
 fn a_closed_client_takes_nothing() {
     let node = &Node::with_cores(2);
     drop(blocked(node, "BLPOP a b 0; LPOP a"));
