@@ -241,7 +241,10 @@ fn a_cluster_with_one_copy_of_each_shard_is_a_cache() {
     let mut clients = nodes.each_ref().map(Node::connect);
     let hot = || (0..200).map(|n| format!("hot:{n}"));
     assert_eq!(send(&mut clients[0], hot().map(|key| set(&key, 200))), 0);
-    support::until("both nodes have shards", || (clients[1].call(&["DBSIZE"]).integer() > 0).then_some(()));
+    support::until("both nodes have their shards", || {
+        let status = nodes[1].status();
+        (status["here"]["copies"] == 16 && status["shards"]["moving"] == 0).then_some(())
+    });
     for first in (0..60_000).step_by(BATCH) {
         let keys = (first..first + BATCH).map(|n| set(&format!("key:{n}"), 200));
         assert_eq!(send(&mut clients[first / BATCH % 2], keys), 0, "after {first}");
