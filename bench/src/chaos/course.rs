@@ -472,7 +472,8 @@ impl Course<'_, '_> {
         };
         let moved = placed.map(|(before, sent)| self.moved(&before, sent)).transpose()?;
         let what = "does not list its entries";
-        let copies = self.scene.nodes.wait(WHOLE, hit[0], what, || self.args.entries.copies(self.scene.nodes))?;
+        let count = || self.args.entries.copies(self.scene.nodes, self.args.regroup);
+        let copies = self.scene.nodes.wait(WHOLE, hit[0], what, count)?;
         let times = planned.beats.len();
         Ok(Incident {
             fault,

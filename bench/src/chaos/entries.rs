@@ -25,6 +25,8 @@ const TOGETHER: u64 = 50;
 const HEAD: u64 = 48;
 /// Most failures that are described in detail.
 const TOLD: usize = 10;
+/// How often a short count of copies is repeated while keys move.
+const RECOUNTS: usize = 4;
 
 /// How many there are, and how long.
 #[derive(Clone, Debug, clap::Args)]
@@ -75,7 +77,7 @@ impl LastingEntries {
             nodes.wait(COPIED, at, "does not compare its copies", || nodes.ask(at, "REPAIR"))?;
         }
         nodes.wait(COPIED, 0, "does not see all copies of the entries", || {
-            let (held, wanted) = self.copies(nodes)?;
+            let (held, wanted) = self.count_copies(nodes)?;
             (held >= wanted).then_some(())
         })?;
         eprintln!("{} entries of {}", self.count, units::bytes(self.size as f64));
@@ -83,7 +85,11 @@ impl LastingEntries {
     }
 
     /// The number of copies on the running nodes, and the expected number. `None` if it must be asked again.
-    pub(super) fn copies(&self, nodes: &NodeProcesses) -> Option<(u64, u64)> {
+    pub(super) fn copies(&self, nodes: &NodeProcesses, do_keys_move: bool) -> Option<(u64, u64)> {
+        recount(do_keys_move, || self.count_copies(nodes))
+    }
+
+    fn count_copies(&self, nodes: &NodeProcesses) -> Option<(u64, u64)> {
         let live = nodes.live();
         let replicas = nodes.ask(*live.first()?, "STATUS")?["replicas"].as_u64()?.min(live.len() as u64);
         let replica_sets = |at: &usize| {
@@ -141,6 +147,18 @@ impl EntriesRead {
     }
 }
 
+/// Repeats a short count while keys move between shards. A replica applies the two halves of a step at different times,
+/// so its own copies may lack the keys of that step for a moment.
+fn recount(do_keys_move: bool, mut count: impl FnMut() -> Option<(u64, u64)>) -> Option<(u64, u64)> {
+    for _ in 0..if do_keys_move { RECOUNTS } else { 0 } {
+        let (held, wanted) = count()?;
+        if held >= wanted {
+            return Some((held, wanted));
+        }
+    }
+    count()
+}
+
 fn key(number: u64) -> Vec<u8> {
     format!("entry:{number:012}").into_bytes()
 }
@@ -158,6 +176,17 @@ fn value(number: u64, size: usize) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_short_gap_during_a_move_is_excused() {
+        let counted = |do_keys_move, short_counts| {
+            let mut held = std::iter::repeat_n(14, short_counts).chain([15]);
+            recount(do_keys_move, || Some((held.next()?, 15)))
+        };
+        assert_eq!(counted(true, RECOUNTS), Some((15, 15)));
+        assert_eq!(counted(true, RECOUNTS + 1), Some((14, 15)));
+        assert_eq!(counted(false, 1), Some((14, 15)));
+    }
 
     #[test]
     fn values_say_whose_they_are() {
