@@ -229,7 +229,12 @@ pub(crate) fn run(mut args: ChaosArgs) -> Result<(), RunFailure> {
     let result = course::run(&args, &planned, scene, keeps_directories).and_then(|record| {
         let nodes = &*scene.nodes;
         let mut verdict = Verdict::default();
-        let load = AskedLoad { clients: args.load.clients(), rate: args.load.rate, mode: record.mode };
+        let load = AskedLoad {
+            clients: args.load.clients(),
+            rate: args.load.rate,
+            mode: record.mode,
+            do_keys_move: args.regroup,
+        };
         verdict.judge(&record, planned.len(), load);
         args.entries.check(nodes, &mut verdict)?;
         if args.fsync.is_some() {

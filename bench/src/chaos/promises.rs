@@ -44,6 +44,8 @@ const NOTICED_P99: f64 = 5.0;
 const REJOINED: f64 = 10.0;
 /// The deadline of an operation, plus a second.
 const LONGEST: f64 = 2.0;
+/// The same while keys move: an operation may then run as a transaction, which begins requests for two seconds.
+const LONGEST_IN_MOVE: f64 = 2.0 + LONGEST;
 /// Seconds until each key is served again: for plain requests, and for those that depend on the value that they
 /// find.
 const SERVED: [f64; 2] = [2.0, 5.0];
@@ -68,6 +70,8 @@ pub(super) struct AskedLoad {
     /// Operations per second; 0 means as many as possible.
     pub(super) rate: u64,
     pub(super) mode: ClusterMode,
+    /// Whether rules of `together` change meanwhile.
+    pub(super) do_keys_move: bool,
 }
 
 impl Verdict {
@@ -90,7 +94,7 @@ impl Verdict {
             self.check("hot keys cached", hits > 0, format!("{hits} hits, at least 1"));
         }
         self.others_serve(incidents, load);
-        self.undisturbed(incidents);
+        self.undisturbed(incidents, load);
         self.whole(incidents);
         self.kills_in_fills(incidents);
         self.pauses(incidents);
@@ -241,7 +245,7 @@ impl Verdict {
     }
 
     /// Checks that running nodes accepted all connections and answered all requests in time.
-    fn undisturbed(&mut self, incidents: &[Incident]) {
+    fn undisturbed(&mut self, incidents: &[Incident], load: AskedLoad) {
         let (mut unreached, mut silent) = (0, 0);
         for one in incidents {
             let gone = if one.fault.ends_processes() { one.victims() } else { Vec::new() };
@@ -260,7 +264,8 @@ impl Verdict {
             self.check("errors beside long work", beside.errors.is_empty(), beside.errors_in_words());
         }
         let longest = others.iter().map(|one| one.all.longest()).fold(0.0, f64::max);
-        self.check("longest operation", longest <= LONGEST, format!("{longest:.2} s, at most {LONGEST} s"));
+        let limit = if load.do_keys_move { LONGEST_IN_MOVE } else { LONGEST };
+        self.check("longest operation", longest <= limit, format!("{longest:.2} s, at most {limit} s"));
     }
 
     /// Checks that there was one cluster soon, and that it had all copies of the entries when it reported itself
@@ -396,7 +401,7 @@ mod tests {
     use super::super::saturation::Saturation;
     use super::*;
 
-    const LOAD: AskedLoad = AskedLoad { clients: 4, rate: 100, mode: ClusterMode::Leaderless };
+    const LOAD: AskedLoad = AskedLoad { clients: 4, rate: 100, mode: ClusterMode::Leaderless, do_keys_move: false };
 
     /// A fault at the first of three nodes, observed for a second, with these operations at the second node.
     fn incident(fault: ChaosFault, others: OperationCounts) -> Incident {
@@ -440,12 +445,24 @@ mod tests {
         verdict.failovers(incidents);
         verdict.full_load(incidents);
         verdict.others_serve(incidents, LOAD);
-        verdict.undisturbed(incidents);
+        verdict.undisturbed(incidents, LOAD);
         verdict.whole(incidents);
         verdict.kills_in_fills(incidents);
         verdict.pauses(incidents);
         verdict.moves(incidents, &Observations::default());
         verdict.promises.iter().filter(|(_, kept, _)| !kept).map(|(name, ..)| *name).collect()
+    }
+
+    #[test]
+    fn an_operation_has_the_time_of_a_transaction_only_while_keys_move() {
+        let is_kept = |seconds: u64, do_keys_move| {
+            let (mut verdict, mut cut) = (Verdict::default(), incident(ChaosFault::Partition, reads(100)));
+            cut.all.took.record(seconds * 1_000_000_000, 1);
+            verdict.undisturbed(&[cut], AskedLoad { do_keys_move, ..LOAD });
+            verdict.promises.iter().all(|(_, kept, _)| *kept)
+        };
+        assert_eq!([1, 3, 5].map(|seconds| is_kept(seconds, false)), [true, false, false]);
+        assert_eq!([1, 3, 5].map(|seconds| is_kept(seconds, true)), [true, true, false]);
     }
 
     #[test]
