@@ -145,8 +145,8 @@ impl Connections {
         self.table.held as u64
     }
 
-    /// Closes clients that hold too much and stall. Returns whether a turn has work: it closed any, or
-    /// a request waits for memory that another core may have freed. This core has served its clients for
+    /// Closes clients that hold too much and stall. Returns whether a turn has work: it closed any or may read
+    /// one again, or a request waits for memory that another core may have freed. This core has served its clients for
     /// `served_ms` since the last call.
     pub(crate) fn close_greedy(&mut self, now: Millis, served_ms: Millis) -> bool {
         let Connections { ring, table, .. } = self;
@@ -164,7 +164,10 @@ impl Connections {
                     conn.trim();
                     settle(&mut table.held, conn);
                 }
-                if is_hog(conn) {
+                // Nothing else reads a blocked client on once there is room again. The turn ends a past saturation.
+                let may_be_gone = is_due && conn.paused && conn.sending == 0 && conn.is_blocked();
+                some |= may_be_gone;
+                if is_hog(conn) || may_be_gone {
                     list_full(&mut table.full, conn);
                 }
             }
@@ -223,6 +226,10 @@ impl ClientConnection {
     #[inline]
     pub(super) fn has_output(&self) -> bool {
         self.sending > 0 || !self.out.is_empty()
+    }
+
+    fn is_blocked(&self) -> bool {
+        matches!(&self.kind, ConnectionKind::Resp(session) if session.is_blocked())
     }
 
     /// Whether only the client can make anything happen.
@@ -326,16 +333,18 @@ impl ConnectionTable {
             if is_tight { (&self.limits.tight, TIGHT_OUTPUT) } else { (&self.limits.usual, PAUSE_ABOVE) };
         let most_waiting = if self.saturated_at.is_some() { TIGHT_OUTPUT } else { most_waiting };
         let (allowance, high_water) = (self.allowance(is_tight), limits.output_high_water);
-        let most_input = limits.query_buffer / 2;
+        let (most_input, share) = (limits.query_buffer / 2, self.share());
         let Some(conn) = live(&mut self.conns, id) else { return };
         let ConnectionKind::Resp(session) = &conn.kind else { return };
         // Only the client can make room for replies, and it may have more to write first. Anything else that a
         // session waits for comes without the client, so little needs to be held meanwhile.
         let lacks = conn.memory.lacks() || !conn.returned.is_empty() || conn.has_long_reply;
         let for_client = session.waits_for_client(conn.out.len(), high_water) || lacks && conn.sending > 0;
-        // A blocking command may wait for ever, and the end of its client shows only behind all of its input.
-        let reads_on = for_client || session.is_blocked() && self.saturated_at.is_none();
-        let enough = if reads_on { conn.held > allowance } else { session.input_bytes() > most_waiting };
+        // A blocking command may wait for ever, and the end of its client shows only behind all of its input. With half
+        // a share each, such clients do not make the budget tight.
+        let reads_on = session.is_blocked() && self.saturated_at.is_none();
+        let most_waiting = if reads_on { most_waiting.max(allowance.min(share / 2)) } else { most_waiting };
+        let enough = if for_client { conn.held > allowance } else { session.input_bytes() > most_waiting };
         // The shares of all clients do not fit beside the replies that they wait for.
         let enough = enough || self.budget.is_crowded() && session.input_bytes() > TIGHT_OUTPUT;
         let pause = conn.stalled && (enough || conn.memory.waits_for_others() || session.input_bytes() > most_input);

@@ -3,6 +3,7 @@
 mod cluster;
 mod rights;
 
+use std::io::Write;
 use std::net::Shutdown;
 use std::time::{Duration, Instant};
 
@@ -231,6 +232,23 @@ fn a_close_is_noticed_behind_many_commands() {
     let mut client = blocked(node, "BLPOP jobs 0");
     client.send_raw(&encode(&["ECHO", &"x".repeat(1000)]).repeat(4000));
     drop(client);
+    until_blocked(node, 0);
+    assert_eq!(run(node, "RPUSH jobs job; LLEN jobs"), "1; 1");
+}
+
+#[test]
+fn a_blocked_client_holds_only_its_share_and_is_read_on_when_that_grows() {
+    let node = &Node::start(&["--cores", "1", "--maxmemory-clients", "64mb"]);
+    let client = blocked(node, "BLPOP jobs 0");
+    let (mut socket, commands) = (client.socket(), encode(&["ECHO", &"x".repeat(1000)]).repeat(24_000));
+    socket.set_write_timeout(Some(Duration::from_secs(1))).unwrap();
+    // This ends early if the kernel does not hold the rest.
+    let _ = socket.write_all(&commands);
+    let info = run(node, "INFO memory");
+    let held = info.lines().find_map(|line| line.strip_prefix("mem_clients_normal:")).unwrap();
+    assert!(held.parse::<usize>().unwrap() < 12 << 20, "{held} bytes are held");
+    drop(client);
+    assert_eq!(run(node, "CONFIG SET maxmemory-clients 2gb"), "OK");
     until_blocked(node, 0);
     assert_eq!(run(node, "RPUSH jobs job; LLEN jobs"), "1; 1");
 }
