@@ -49,7 +49,12 @@ pub(super) fn overruled(
 /// Logs the settings of a member that the values of its cluster replace.
 pub(super) fn tell_differences(core: &CoreRc) {
     let all = with_control(core, |control| control.catalog.copy.clone()).flatten().unwrap_or_default().all;
-    for (name, given, cluster) in core.state.borrow().settings.differing_from(&all.settings) {
+    let settings = &core.state.borrow().settings;
+    for (name, given, cluster) in settings.differing_from(&all.settings) {
+        if !settings.guarantees_lost_by(settings.shared_change(name, Some(cluster)).as_slice()).is_empty() {
+            tracing::warn!(name, given, cluster, "this node keeps its setting, and will set it for the cluster");
+            continue;
+        }
         let cure = format!("`gridkv-node admin unset {name}` gives each node its own");
         tracing::warn!(name, given, cluster, "this node's setting has no effect, because the cluster has one: {cure}");
     }
