@@ -444,7 +444,7 @@ impl PendingRuns {
         }
         let (mut run, keyspace) = (self.runs.remove(number), ending.keyspace);
         load.remove(Origin::Here, run.requests as usize, run.frames.bytes().len());
-        let mut answers: SmallVec<Option<PieceAnswers<'_>>, 8> = smallvec::from_elem(None, run.cores.count().into());
+        let mut answers: SmallVec<Option<PieceAnswers<'_>>, 8> = SmallVec::from_elem(None, run.cores.count().into());
         match &mut answers[..] {
             [only] => *only = Some(PieceAnswers::failed(UNREADABLE)),
             all => each_frame(&run.frames, |frame| {
