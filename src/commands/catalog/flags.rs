@@ -46,7 +46,7 @@ pub(super) fn overruled(
     Ok((change != CatalogChange::default()).then_some(change))
 }
 
-/// Logs the settings of a member that the values of its cluster replace.
+/// Logs the settings of a member that differ from the values of its cluster, and which of the two holds.
 pub(super) fn tell_differences(core: &CoreRc) {
     let all = with_control(core, |control| control.catalog.copy.clone()).flatten().unwrap_or_default().all;
     let settings = &core.state.borrow().settings;
