@@ -4,7 +4,7 @@ use std::io::{Read, Write};
 use std::time::Duration;
 
 use crate::support::redis::RedisServer;
-use crate::support::resp::{Client, Reply, encode, text};
+use crate::support::resp::{Client, Reply, encode, info_number, text};
 use crate::support::{Cluster, Node, Scratch, until};
 
 const MIB: usize = 1 << 20;
@@ -29,11 +29,6 @@ fn assert_bounded(node: &Node, before: usize) {
 fn assert_refused(reply: &Reply) {
     let Reply::Error(text) = reply else { panic!("it was not refused") };
     assert!(text.contains("OOM") && text.contains("raise maxmemory_clients"), "{text}");
-}
-
-fn info_number(client: &mut Client, section: &str, field: &str) -> usize {
-    let info = String::from_utf8_lossy(client.call(&["INFO", section]).bytes()).into_owned();
-    info.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':')?.parse().ok()).expect("a field of INFO")
 }
 
 /// Bytes that the node holds for clients.

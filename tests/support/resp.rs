@@ -213,3 +213,9 @@ pub fn slot_of(key: &[u8]) -> u16 {
     let shift = |sum: u16, _| if sum & 0x8000 == 0 { sum << 1 } else { (sum << 1) ^ 0x1021 };
     hashed.iter().fold(0, |sum, byte| (0..8).fold(sum ^ (u16::from(*byte) << 8), shift)) % 16384
 }
+
+/// A number from a section of `INFO`.
+pub fn info_number(client: &mut Client, section: &str, field: &str) -> usize {
+    let info = String::from_utf8_lossy(client.call(&["INFO", section]).bytes()).into_owned();
+    info.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':')?.parse().ok()).expect("a field of INFO")
+}

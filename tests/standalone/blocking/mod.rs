@@ -7,7 +7,7 @@ use std::io::Write;
 use std::net::Shutdown;
 use std::time::{Duration, Instant};
 
-use crate::support::resp::{Client, Reply, ask, encode, text};
+use crate::support::resp::{Client, Reply, ask, encode, info_number, text};
 use crate::support::{self, Node, Scratch, until};
 
 /// Keys of several shards, and of both cores.
@@ -244,9 +244,8 @@ fn a_blocked_client_holds_only_its_share_and_is_read_on_when_that_grows() {
     socket.set_write_timeout(Some(Duration::from_secs(1))).unwrap();
     // This ends early if the kernel does not hold the rest.
     let _ = socket.write_all(&commands);
-    let info = run(node, "INFO memory");
-    let held = info.lines().find_map(|line| line.strip_prefix("mem_clients_normal:")).unwrap();
-    assert!(held.parse::<usize>().unwrap() < 12 << 20, "{held} bytes are held");
+    let held = info_number(&mut node.connect(), "memory", "mem_clients_normal");
+    assert!(held < 12 << 20, "{held} bytes are held");
     drop(client);
     assert_eq!(run(node, "CONFIG SET maxmemory-clients 2gb"), "OK");
     until_blocked(node, 0);
