@@ -18,7 +18,8 @@ const DIGITS: usize = 8;
 /// An uncommitted change in these makes a build dirty. Cargo watches them, so tests and pages are left out.
 const SOURCES: [&str; 3] = ["src", "Cargo.toml", "Cargo.lock"];
 /// The packages of a program, from its own folder.
-const PACKAGES: [&str; 7] = [".", "..", "../cluster", "../engine", "../judge", "../lua", "../net"];
+const PACKAGES: [&str; 8] =
+    [".", "..", "../cluster", "../engine", "../engine/lua", "../engine/search", "../net", "../tests/judge"];
 
 fn main() {
     println!("cargo::rerun-if-env-changed=GRIDKV_COMMIT");

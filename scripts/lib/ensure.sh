@@ -143,7 +143,7 @@ ensure_crates() {
     local registry=${CARGO_HOME:-$HOME/.cargo}/registry crate archive into broken=() count=0
     fetch_crates
     for crate in $(awk -F'"' '/^name = /{n=$2} /^version = /{v=$2} /^source = "registry/{print n "-" v}' \
-        "$ROOT/Cargo.lock" "$ROOT/fuzz/Cargo.lock" | sort -u); do
+        "$ROOT/Cargo.lock" "$ROOT/tests/fuzz/Cargo.lock" | sort -u); do
         for archive in "$registry"/cache/*/"$crate.crate"; do
             into=$registry/src/$(basename "$(dirname "$archive")")
             if [ ! -f "$archive" ] || [ ! -d "$into/$crate" ]; then continue; fi
@@ -164,7 +164,7 @@ ensure_crates() {
 
 fetch_crates() {
     local manifest
-    for manifest in "$ROOT/Cargo.toml" "$ROOT/fuzz/Cargo.toml"; do
+    for manifest in "$ROOT/Cargo.toml" "$ROOT/tests/fuzz/Cargo.toml"; do
         cargo fetch --locked --quiet --manifest-path "$manifest" ||
             die "cargo could not fetch the crates of $manifest; is crates.io, or the mirror that cargo is set to, within reach?"
     done

@@ -33,7 +33,7 @@ language_of() {
 # The files of the project, each ended by a zero byte: no builds, no installed packages, no inputs of the fuzzer.
 project_files() {
     find . -type d \( -name .git -o -name target -o -path "./${TARGET#"$ROOT"/}" -o -name .venv -o -name node_modules \
-        -o -path ./fuzz/corpus -o -path ./fuzz/artifacts -o -path ./fuzz/seeds \) -prune -o -type f -printf '%P\0' | sort -z
+        -o -path ./tests/fuzz/corpus -o -path ./tests/fuzz/artifacts -o -path ./tests/fuzz/seeds \) -prune -o -type f -printf '%P\0' | sort -z
 }
 
 lint_shell() {

@@ -23,15 +23,17 @@ program_of() {
     tests/library/*) say gridkv::library ;;
     tests/releases/*) say gridkv-releases::released_programs ;;
     tests/support/*) say gridkv-tests ;;
+    tests/judge/* | tests/lockstep/* | tests/simulator/*) say "gridkv-$second" ;;
     tests/tidy/* | tests/features/*) say "gridkv-$second::$second" ;;
     tests/*) say "gridkv-tests::$second" ;;
+    engine/lua/* | engine/search/*) program_of "${1#engine/}" ;;
     *) if [ "$second" = tests ]; then say "gridkv-$first::${third%.rs}"; else say "gridkv-$first"; fi ;;
     esac
 }
 
 test_files() {
-    grep -rlE --include '*.rs' --exclude-dir node_modules '#\[(tokio::)?test' \
-        src engine net cluster lua search judge simulator lockstep bin bench examples tests
+    grep -rlE --include '*.rs' --exclude-dir node_modules --exclude-dir fuzz '#\[(tokio::)?test' \
+        src engine net cluster bin bench examples tests
 }
 
 # programs_with NAME: those with a test that may have this in its name: each word between `::` is in the path of its

@@ -519,6 +519,10 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(ProptestConfig::with_failure_persistence(
+            proptest::test_runner::FileFailurePersistence::SourceParallel("tests/proptest-regressions"),
+        ))]
+
         /// Serves single reads and groups, of existing and absent keys, in pieces or at once, or flattened from
         /// the position where a piece ended. Some keys have a request that waits for the disk, so further ones are
         /// kept behind it. Each request must be kept, or get the same single answer, in order.

@@ -8,21 +8,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Folders with Rust source.
-const SOURCE: [&str; 13] = [
-    "src",
-    "engine",
-    "net",
-    "cluster",
-    "lua",
-    "search",
-    "judge",
-    "simulator",
-    "lockstep",
-    "bin",
-    "bench",
-    "examples",
-    "tests",
-];
+const SOURCE: [&str; 8] = ["src", "engine", "net", "cluster", "bin", "bench", "examples", "tests"];
 /// Folders that are never read.
 const NOT_OURS: [&str; 6] = ["target", "node_modules", ".git", ".venv", "corpus", "artifacts"];
 
@@ -263,7 +249,7 @@ const THREAD_LOCALS: &[(&str, &str, &str)] = &[
 #[test]
 fn every_thread_local_has_a_reason() {
     let mut found = BTreeSet::new();
-    let product = ["src", "engine/src", "net/src", "cluster/src", "lua/src", "search/src", "bin/src"];
+    let product = ["src", "engine/src", "net/src", "cluster/src", "engine/lua/src", "engine/search/src", "bin/src"];
     for path in rust_files().iter().filter(|path| product.iter().any(|folder| path.starts_with(folder))) {
         let text = read(&root().join(path)).replace("#[cfg(test)]\nthread_local!", "");
         let code = text.split("mod tests {").next().expect("a split has a first part");
@@ -341,10 +327,10 @@ fn few_files_name_an_operating_system() {
         "net/src/sleeper/mod.rs",
         "net/src/system.rs",
         "net/tests/ring_in_executor.rs",
-        "lockstep/src/lib.rs",
-        "lockstep/src/main.rs",
         "bin/src/system.rs",
         "bin/src/systemd.rs",
+        "tests/lockstep/src/lib.rs",
+        "tests/lockstep/src/main.rs",
     ];
     assert_eq!(named, meant, "put what differs into the `system.rs` of the crate");
 }
@@ -413,7 +399,7 @@ fn a_name_stands_for_one_type() {
         ["struct", "enum", "trait", "type"].contains(&kind).then(|| name.to_owned())
     };
     let mut places: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    for folder in ["src", "engine/src", "net/src", "cluster/src", "lua/src", "search/src"] {
+    for folder in ["src", "engine/src", "net/src", "cluster/src", "engine/lua/src", "engine/search/src"] {
         // Types that only tests use may have short names.
         let product = files(&root().join(folder))
             .into_iter()

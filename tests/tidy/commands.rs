@@ -111,7 +111,7 @@ const NAME_LISTS: [(&str, &str); 2] = [
 
 #[test]
 fn no_code_keeps_a_list_of_the_commands_on_keys() {
-    let product = code_of(&["src", "engine/src", "net/src", "cluster/src", "bin/src", "lua/src"]);
+    let product = code_of(&["src", "engine/src", "net/src", "cluster/src", "bin/src", "engine/lua/src"]);
     let tables = product.iter().filter(|(_, code)| code.contains("commands! {"));
     let rows: String = tables.map(|(path, _)| read(&root().join(path))).collect();
     let on_keys = rows.lines().filter(|row| row.contains(", Some(") && !row.contains("(0 0 0)"));

@@ -55,7 +55,7 @@ fn the_chart_and_both_lock_files_have_the_version_of_the_workspace() {
     for key in ["version: ", "appVersion: "] {
         assert_eq!(value(&text_of("deploy/chart/Chart.yaml"), key), version, "{key}in deploy/chart/Chart.yaml");
     }
-    for file in ["Cargo.lock", "fuzz/Cargo.lock"] {
+    for file in ["Cargo.lock", "tests/fuzz/Cargo.lock"] {
         for package in text_of(file).split("[[package]]").skip(1).filter(|package| !package.contains("\nsource = ")) {
             let (name, found) = (value(package, "name = "), value(package, "version = "));
             // Cargo gives 0.0.0 to a package without a version, which cannot be published.
@@ -67,7 +67,7 @@ fn the_chart_and_both_lock_files_have_the_version_of_the_workspace() {
 #[test]
 fn the_published_documentation_has_every_feature() {
     let mut missing = Vec::new();
-    for folder in [".", "cluster", "engine", "judge", "lua", "net", "search"] {
+    for folder in [".", "cluster", "engine", "engine/lua", "engine/search", "net", "tests/judge"] {
         let manifest = text_of(&format!("{folder}/Cargo.toml"));
         let built = table(&manifest, "[package.metadata.docs.rs]").concat();
         let lines = table(&manifest, "[features]").into_iter().filter(|line| !line.starts_with('#'));

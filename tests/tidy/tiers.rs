@@ -30,20 +30,7 @@ fn named(text: &str) -> BTreeSet<String> {
 
 #[test]
 fn each_listed_test_exists() {
-    let all = rust_files(&[
-        "src",
-        "engine",
-        "net",
-        "cluster",
-        "lua",
-        "search",
-        "judge",
-        "simulator",
-        "bin",
-        "bench",
-        "examples",
-        "tests",
-    ]);
+    let all = rust_files(&["src", "engine", "net", "cluster", "bin", "bench", "examples", "tests"]);
     let tests: BTreeSet<String> = all.iter().flat_map(|path| tests_in(path)).map(|(name, _)| name).collect();
     let gone: Vec<String> = named(&configuration()).difference(&tests).cloned().collect();
     complain(".config/nextest.toml names tests that do not exist", &gone);

@@ -5,15 +5,15 @@
 #![no_main]
 #![allow(dead_code, reason = "the driver uses the rest of these files")]
 
-#[path = "../../src/data/choice.rs"]
+#[path = "../../../src/data/choice.rs"]
 mod choice;
-#[path = "../../src/data/feed/cursor.rs"]
+#[path = "../../../src/data/feed/cursor.rs"]
 mod cursor;
-#[path = "../../src/data/scan.rs"]
+#[path = "../../../src/data/scan.rs"]
 mod scan;
-#[path = "../../src/data/scan_cursor.rs"]
+#[path = "../../../src/data/scan_cursor.rs"]
 mod scan_cursor;
-#[path = "../../src/data/feed/wire.rs"]
+#[path = "../../../src/data/feed/wire.rs"]
 mod wire;
 
 use choice::KeyChoice;

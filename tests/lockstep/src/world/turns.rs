@@ -80,7 +80,7 @@ impl World {
                 Err(NoResult::Exits(code)) => return Ok(Some(ProcessEnd::Exit(code))),
                 Err(NoResult::Aborts) => return crash("has aborted".into()),
                 Err(NoResult::Unknown) => {
-                    return crash(format!("needs a call that lockstep/src/kernel lacks: {call:?}"));
+                    return crash(format!("needs a call that tests/lockstep/src/kernel lacks: {call:?}"));
                 }
             };
             result.into_iter().for_each(|result| program.answer(real, result));
