@@ -5,7 +5,8 @@ The compiler is the judge from then on: a later `gridkv` breaks a promise if thi
     api.py JSON_DIR SOURCE_DIR > api.rs
 
 JSON_DIR has rustdoc's JSON of the release's four crates. SOURCE_DIR is a copy of the release, in which the program is
-compiled. Hidden items are not in the JSON, so they are not promised.
+compiled. Hidden items are not in the JSON, so they are not promised. Of the inner crates, only the types that `gridkv`
+exports and those of their public fields are promised.
 """
 
 import json
@@ -38,7 +39,7 @@ PRELUDE = {
     *("AsRef", "Box", "Clone", "Copy", "Default", "Eq", "Fn", "FnMut", "FnOnce", "From", "Into", "IntoIterator"),
     *("Iterator", "Option", "Ord", "PartialEq", "PartialOrd", "Result", "Send", "String", "Sync", "Unpin", "Vec"),
 }
-HEAD = "//! Uses every public item of a release. `scripts/record-release` writes this file; never edit it.\n"
+HEAD = "//! Uses every public item of the last release. Take a line out only with an upgrade step in CHANGELOG.md.\n"
 
 
 @dataclass(frozen=True)
@@ -55,7 +56,7 @@ class Item:
 
 
 class Release:
-    """The items that a program can reach: by name, or through the signatures of others."""
+    """The items that a program can reach: by name, or through the fields of others."""
 
     def __init__(self, folder: Path) -> None:
         self.crates = {name: json.loads((folder / f"{name}.json").read_text()) for name in CRATES}
@@ -102,10 +103,10 @@ class Release:
                     found.append((path, item))
         return found
 
-    def syntax(self, crate: str) -> Syntax:
+    def syntax(self, crate: str, reaches: bool = False) -> Syntax:
         def path_of(id: int) -> str:
             if item := self.resolve(crate, id):
-                if item in self.paths and item not in self.reached:
+                if reaches and item in self.paths and item not in self.reached:
                     self.reached.append(item)
                 return self.paths.get(item, "Unnameable")
             summary = self.crates[crate]["paths"].get(str(id))
@@ -178,7 +179,7 @@ def shape(release: Release, item: Item, path: str) -> Iterator[Line]:
     [(kind, inner)] = entry["inner"].items()
     generics = [inner["generics"]]
     own = path + angled(names_of(inner["generics"]))
-    syntax = replace(release.syntax(item.crate), self_type=own)
+    syntax = replace(release.syntax(item.crate, reaches=True), self_type=own)
 
     def function(parameters: str, result: str, body: str) -> Line:
         return Line(f"fn f{syntax.parameters(generics)}({parameters}){result}{syntax.where(generics)} {{ {body} }}")
@@ -290,7 +291,7 @@ def uses(release: Release, item: Item) -> Iterator[Line]:
 
 def program(release: Release) -> list[Line]:
     lines = [Line(f"use {path};") for path, _ in sorted(release.exports, key=lambda export: export[0])]
-    # The list grows while signatures name more types.
+    # The list grows while fields name more types.
     for item in release.reached:
         lines += uses(release, item)
     return [replace(line, text=f"const _: () = {{ {line.text} }};") for line in dict.fromkeys(lines)]

@@ -1,10 +1,10 @@
 """Records the names that the programs of a release offer, and checks that later programs still offer them.
 
-    names.py record PROGRAM_DIR RELEASE_DIR     writes names.txt and printed.toml
-    names.py check PROGRAM_DIR NAMES_TXT...     exits with 1, and lists what is gone
+    names.py record PROGRAM_DIR     writes promised/names.txt and promised/printed.toml
+    names.py check PROGRAM_DIR      exits with 1, and lists what is gone
 
-A line of names.txt is a kind and a name. Deprecated flags are hidden from `--help`, so a command line is checked by
-trying it. All other kinds are checked by asking a running node.
+A line of names.txt is a kind and a name. A command line is checked by trying it, because `--help` need not show every
+flag and value. All other kinds are checked by asking a running node.
 """
 
 import json
@@ -22,6 +22,8 @@ from pathlib import Path
 from typing import Any
 
 PROGRAMS = ("gridkv-node", "gridkv-bench")
+NAMES = Path(__file__).parent / "promised/names.txt"
+PRINTED = NAMES.with_name("printed.toml")
 PATIENCE_S = 60
 # An option's entry in `--help`, with its description.
 OPTION = re.compile(r"^ {2}(?:(-\w), | {4})(--[\w-]+)(.*?)(?=^ {2}(?:-\w, | {4})--|^\S|\Z)", re.MULTILINE | re.DOTALL)
@@ -166,45 +168,40 @@ def offered(programs: Path) -> set[str]:
     return names
 
 
-def refused_settings(programs: Path, printed: Path) -> Iterator[str]:
+def refused_settings(programs: Path) -> Iterator[str]:
     """What a node refuses of the settings that a release printed: as a file, and as environment variables."""
-    code, text = run(programs, ["gridkv-node", "--config", str(printed), "--print-config"])
+    code, text = run(programs, ["gridkv-node", "--config", str(PRINTED), "--print-config"])
     if code:
-        yield f"the file {printed.name}: {text.strip()}"
-    for name, typed in re.findall(r'^(\w+) = "?(.*?)"? +#', printed.read_text(), re.MULTILINE):
+        yield f"the file {PRINTED.name}: {text.strip()}"
+    for name, typed in re.findall(r'^(\w+) = "?(.*?)"? +#', PRINTED.read_text(), re.MULTILINE):
         variable = f"GRIDKV_{name.upper()}"
         code, text = run(programs, ["gridkv-node", "--print-config"], {variable: typed})
-        if code or not re.search(f"environment: {variable}|# {name} has no effect", text):
+        if code or f"environment: {variable}" not in text:
             yield f"variable {variable}={typed}"
 
 
-def record(programs: Path, release: Path) -> None:
+def record(programs: Path) -> None:
     names = [name for name in sorted(offered(programs)) if not name.startswith("line ") or is_taken(programs, name[5:])]
-    (release / "names.txt").write_text("".join(f"{name}\n" for name in names))
-    (release / "printed.toml").write_text(run(programs, ["gridkv-node", "--print-config"])[1])
+    NAMES.write_text("".join(f"{name}\n" for name in names))
+    PRINTED.write_text(run(programs, ["gridkv-node", "--print-config"])[1])
 
 
-def check(programs: Path, releases: list[Path]) -> None:
-    now = offered(programs)
-    broken = []
-    for release in releases:
-        names = (release / "names.txt").read_text().splitlines()
-        missing = [name for name in names if name not in now]
-        gone = [name for name in missing if not (name.startswith("line ") and is_taken(programs, name[5:]))]
-        gone += refused_settings(programs, release / "printed.toml")
-        broken += [f"  {release.name}: {name}" for name in gone]
-        print(f"{release.name}: {len(names)} names, {len(gone)} broken")
-    if broken:
-        sys.exit(
-            "error: a release promised these; deprecate, never remove (docs/COMPATIBILITY.md):\n" + "\n".join(broken)
-        )
+def check(programs: Path) -> None:
+    now, names = offered(programs), NAMES.read_text().splitlines()
+    missing = [name for name in names if name not in now]
+    gone = [name for name in missing if not (name.startswith("line ") and is_taken(programs, name[5:]))]
+    gone += refused_settings(programs)
+    print(f"{len(names)} names, {len(gone)} gone")
+    if gone:
+        advice = "keep them, or give CHANGELOG.md an upgrade step and take them out of tests/releases/promised/"
+        sys.exit("\n  ".join([f"error: the last release promised these; {advice}:", *gone]))
 
 
 if __name__ == "__main__":
     match sys.argv[1:]:
-        case ["record", programs, release]:
-            record(Path(programs), Path(release))
-        case ["check", programs, *lists] if lists:
-            check(Path(programs), [Path(names).parent for names in lists])
+        case ["record", programs]:
+            record(Path(programs))
+        case ["check", programs]:
+            check(Path(programs))
         case _:
             sys.exit(__doc__)

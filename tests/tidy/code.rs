@@ -44,7 +44,7 @@ pub(crate) fn files(below: &Path) -> Vec<PathBuf> {
 
 pub(crate) fn rust_files() -> Vec<PathBuf> {
     let all = SOURCE.iter().flat_map(|folder| files(&root().join(folder)));
-    // The folders of the releases are records, which never change.
+    // Its folders are records of releases.
     let is_record = |path: &Path| path.strip_prefix("tests/releases").is_ok_and(|rest| rest.components().count() > 1);
     all.filter(|path| path.extension().is_some_and(|extension| extension == "rs") && !is_record(path)).collect()
 }

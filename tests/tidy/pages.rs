@@ -26,7 +26,7 @@ fn texts(folder: &Path) -> Vec<(PathBuf, String)> {
         if !root().join(&path).is_dir() {
             found.extend(fs::read_to_string(root().join(&path)).ok().map(|text| (path, text)));
         } else if folder != Path::new("tests/releases") {
-            // The folders of the releases are records, which never change.
+            // Its folders are records of releases.
             found.extend(texts(&path));
         }
     }
@@ -215,7 +215,7 @@ fn pages_have_no_dates_commit_hashes_or_issue_numbers() {
     for (path, text) in pages() {
         let names_releases = NAME_RELEASES.iter().any(|name| path == Path::new(name));
         for (line, word) in history(&text) {
-            if !(names_releases && root().join("tests/releases").join(&word).is_dir()) {
+            if !(names_releases && root().join("tests/releases/stored").join(&word).is_dir()) {
                 found.push(format!("{}:{line}: {word}", path.display()));
             }
         }

@@ -1,14 +1,11 @@
 //! Checks the facts that a release publishes about itself: its version, its features, and no address of a repository.
 
-use std::collections::BTreeSet;
 use std::fs;
 
 use crate::code::{complain, files, read, root};
 
-/// These releases all call themselves 0.1.0.
-const FIRST_RELEASES: [&str; 4] = ["b5790df", "a327891", "1152e539", "a99fcc0a"];
-/// Each later release that `tests/releases` records, oldest first: its commit and its version.
-const LATER_RELEASES: &[(&str, &str)] = &[("34661fe2", "0.1.1"), ("864bf68e", "0.1.2")];
+/// The release that `tests/releases/promised/` records.
+const LAST_RELEASE: &str = "0.1.2";
 
 fn text_of(file: &str) -> String {
     read(&root().join(file))
@@ -28,24 +25,13 @@ fn table<'a>(manifest: &'a str, heading: &str) -> Vec<&'a str> {
 /// Apt upgrades only to a higher version.
 #[test]
 fn the_version_rises_with_each_release() {
-    let folders = fs::read_dir(root().join("tests/releases")).unwrap().map(Result::unwrap);
-    let records = folders.filter(|folder| folder.path().join("names.txt").exists());
-    let recorded: BTreeSet<String> = records.map(|folder| folder.file_name().into_string().unwrap()).collect();
-    let listed = FIRST_RELEASES.into_iter().chain(LATER_RELEASES.iter().map(|(commit, _)| *commit));
-    assert_eq!(recorded, listed.map(str::to_owned).collect(), "add each recorded release to LATER_RELEASES");
-
     let manifest = text_of("Cargo.toml");
     let numbers = |version: &str| -> Vec<u32> {
         let parts = version.split('-').take(1).flat_map(|numbers| numbers.split('.'));
         parts.map(|part| part.parse().unwrap_or_else(|_| panic!("{version} is no version"))).collect()
     };
-    let mut last = "0.1.0";
-    for (place, version) in LATER_RELEASES {
-        assert!(numbers(version) > numbers(last), "the version {version} of {place} is not above {last}");
-        last = version;
-    }
     let version = value(&manifest, "version = ");
-    assert!(numbers(version) > numbers(last), "raise the version {version} of Cargo.toml: {last} is released");
+    assert!(numbers(version) > numbers(LAST_RELEASE), "raise the version of Cargo.toml: {LAST_RELEASE} is released");
 }
 
 #[test]
