@@ -158,6 +158,13 @@ mod tests {
     }
 
     #[test]
+    fn a_few_usual_seeds() {
+        for seed in 1..=2 {
+            assert_eq!(run(&Options::usual(seed, 6), Planted::default()).violation, None, "seed {seed}");
+        }
+    }
+
+    #[test]
     fn a_few_seeds_of_the_log() {
         for seed in 1..=3 {
             let options = Options::of_log(seed, 6);

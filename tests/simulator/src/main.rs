@@ -52,22 +52,22 @@ struct Args {
     /// switch]
     #[arg(long)]
     seconds: Option<u64>,
-    /// The replication mode of the clusters.
-    #[arg(long, value_enum, default_value = "leaderless", conflicts_with_all = ["control", "founding"])]
-    replication: Mode,
+    /// The replication mode of the clusters [default: log; without any kind of world, most have the default settings]
+    #[arg(long, value_enum, conflicts_with = "founding")]
+    replication: Option<Mode>,
     /// Under the log: go on after a check inside the replicas has failed, and report what clients notice.
     #[arg(long)]
     patient: bool,
     /// Threads; each run has one.
     #[arg(long, default_value_t = 2)]
     threads: usize,
-    /// Who decides on the map in every seed: `authority` or `planes`. Each seed draws it otherwise.
+    /// In leaderless worlds, who decides on the map: `authority` or `planes`. Each seed draws it otherwise.
     #[arg(long)]
     control: Option<String>,
     /// Ordinary weeks: deploys, restarts, mistakes.
     #[arg(long)]
     week: bool,
-    /// Clusters on disk: with one copy of each shard, or with several under `--replication log`.
+    /// Clusters on disk: with several copies of each shard, or with one under `--replication leaderless`.
     #[arg(long, conflicts_with = "week")]
     disks: bool,
     /// Under the log: more nodes than copies, with hot-key caches.
@@ -94,7 +94,7 @@ struct Args {
     /// Under the log: zones, distances, and a lasting loss of a zone, broken link or slow node.
     #[arg(long, conflicts_with_all = ["week", "disks", "busy", "full", "cache", "transactions"])]
     network: bool,
-    /// With `--replication log --disks`: the directories of any nodes go back to any earlier moment.
+    /// With `--disks`: the directories of any nodes go back to any earlier moment.
     #[arg(long, requires = "disks")]
     rewinds: bool,
     /// Under the log: the memory of some nodes is at its limit; with `--disks` their disks are full.
@@ -137,8 +137,24 @@ struct Args {
 }
 
 impl Args {
+    fn mode(&self) -> Mode {
+        self.replication.unwrap_or(Mode::Log)
+    }
+
+    /// Whether a flag asks for a kind of world that only the replicated log has.
+    fn needs_log(&self) -> bool {
+        let Args { busy, cache, collections, full, leases, network, rewinds, transactions, .. } = *self;
+        busy || cache || collections || full || leases || network || rewinds || transactions
+    }
+
+    /// Whether each seed draws its kind of world. A planted bug shows only in its own kind.
+    fn is_usual(&self) -> bool {
+        let is_planted = self.planted || self.bug.is_some();
+        !(self.replication.is_some() || self.week || self.disks || self.needs_log() || is_planted || self.linearizable)
+    }
+
     fn usual_seconds(&self) -> u64 {
-        match self.replication {
+        match self.mode() {
             Mode::Log if self.full => 20,
             Mode::Log if self.leases => 10,
             Mode::Log if !self.week => 15,
@@ -157,7 +173,7 @@ impl Args {
     }
 
     fn bugs(&self) -> Vec<Bug> {
-        match self.replication {
+        match self.mode() {
             Mode::Leaderless => Bug::ALL.to_vec(),
             Mode::Switch => Bug::OF_SWITCH.to_vec(),
             Mode::Log if self.spread => Bug::OF_SPREAD_ERAS.to_vec(),
@@ -190,24 +206,19 @@ impl Args {
 
 fn main() -> ExitCode {
     let args = Args::parse();
-    if args.disks && args.replication == Mode::Switch {
+    if args.disks && args.mode() == Mode::Switch {
         eprintln!("--disks needs --replication leaderless or log");
         return ExitCode::from(2);
     }
-    if (args.busy
-        || args.cache
-        || args.collections
-        || args.full
-        || args.leases
-        || args.network
-        || args.rewinds
-        || args.transactions)
-        && args.replication != Mode::Log
-    {
+    if args.needs_log() && args.mode() != Mode::Log {
         eprintln!(
             "--busy, --cache, --collections, --full, --leases, --network, --rewinds and --transactions need \
              --replication log"
         );
+        return ExitCode::from(2);
+    }
+    if args.control.is_some() && args.mode() != Mode::Leaderless {
+        eprintln!("--control needs --replication leaderless");
         return ExitCode::from(2);
     }
     // Panics are caught and reported; their message would only disturb the output.
@@ -224,7 +235,7 @@ fn main() -> ExitCode {
     if args.planted {
         return planted(&args);
     }
-    let checkers_see = args.replication != Mode::Leaderless || rejects_forged_histories();
+    let checkers_see = args.mode() != Mode::Leaderless && !args.is_usual() || rejects_forged_histories();
     match many(&args, args.planted()) == 0 && checkers_see {
         true => ExitCode::SUCCESS,
         false => ExitCode::FAILURE,
@@ -300,7 +311,10 @@ fn founding(args: &Args) -> ExitCode {
 }
 
 fn draw(seed: u64, args: &Args) -> Options {
-    Options { linearizable: args.linearizable, is_patient: args.patient, ..draw_world(seed, args) }
+    let options = if args.is_usual() { Options::usual(seed, args.seconds()) } else { draw_world(seed, args) };
+    let options = if seed % 4 == 3 { options.aged() } else { options };
+    let options = if seed % 7 == 6 { options.before_upgrade() } else { options };
+    Options { linearizable: args.linearizable, is_patient: args.patient, ..options }
 }
 
 fn draw_world(seed: u64, args: &Args) -> Options {
@@ -318,25 +332,24 @@ fn draw_world(seed: u64, args: &Args) -> Options {
         (true, false) => options.with_sequence(),
         (false, _) => options,
     };
-    let options = if args.leases { options.with_leases() } else { options };
-    if seed % 4 == 3 { options.aged() } else { options }
+    if args.leases { options.with_leases() } else { options }
 }
 
 fn draw_world_of_strings(seed: u64, args: &Args) -> Options {
     if args.cache {
         return Options::of_log_with_cache(seed, args.seconds());
     }
-    if args.replication == Mode::Log && args.disks || args.leases && seed / 16 % 3 == 2 {
+    if args.mode() == Mode::Log && args.disks || args.leases && seed / 16 % 3 == 2 {
         return Options::of_log_on_disk(seed, args.seconds());
     }
-    if args.replication == Mode::Log {
+    if args.mode() == Mode::Log {
         return if args.week {
             Options::week_of_log(seed, args.seconds())
         } else {
             Options::of_log(seed, args.seconds())
         };
     }
-    if args.replication == Mode::Switch {
+    if args.mode() == Mode::Switch {
         return Options::of_switch(seed, args.seconds());
     }
     if args.week {
@@ -484,7 +497,7 @@ fn many(args: &Args, planted: Planted) -> usize {
     );
     let at = |part: usize| sum.settled.get(sum.settled.len() * part / 100).copied().unwrap_or(0) as f64 / 1e6;
     println!("from healing to rest: half {:.1} s, 99 % {:.1} s", at(50), at(99));
-    if args.replication == Mode::Log && args.disks {
+    if args.mode() == Mode::Log && args.disks {
         let [possible, real] = sum.losses;
         println!("counted losses of shards: {possible} that must not be real, {real} that may be");
     }
@@ -493,8 +506,8 @@ fn many(args: &Args, planted: Planted) -> usize {
     let is_idle = sum.faults.values().sum::<u64>() < FAULTS * sum.runs
         || done < failed + unknown
         || args.leases && sum.leased.contains(&0)
-        || args.sequence && sum.sequenced.contains(&0);
-    if args.replication == Mode::Log && args.is_full() && sum.runs >= 50 && is_idle {
+        || (args.sequence || args.is_usual()) && sum.sequenced.contains(&0);
+    if args.mode() == Mode::Log && args.is_full() && sum.runs >= 50 && is_idle {
         println!("too few faults happened, or too few requests were served");
         sum.failed.push((args.start, "too little happened".into()));
     }
@@ -561,7 +574,7 @@ fn planted(args: &Args) -> ExitCode {
                         // This bug shows where control planes adopt maps at their own pace, and reads find nothing.
                         let options = match bug {
                             _ if Bug::OF_MOVES.contains(&bug) => draw(seed, args).with_moves(),
-                            _ if args.replication == Mode::Log => draw(seed, args),
+                            _ if args.mode() == Mode::Log => draw(seed, args),
                             Bug::HastyMove if args.control.is_none() => draw(seed, args).with_planes().with_new_keys(),
                             _ => draw(seed, args),
                         };

@@ -10,6 +10,7 @@ mod full;
 mod leases;
 mod log;
 mod network;
+mod usual;
 
 use gridkv_engine::Millis;
 
@@ -20,7 +21,7 @@ pub use self::leases::LeaseOptions;
 pub use self::log::{ListOptions, LogOptions, MOST_KEYS};
 pub use self::network::{NetworkOptions, NetworkTrouble, Slowness};
 use crate::random::Random;
-use gridkv_cluster::map::Stage;
+use gridkv_cluster::map::{HIGHEST_VERSION, Stage};
 use gridkv_cluster::quorum::Quorums;
 
 /// The random stream that chooses who decides on the map.
@@ -165,6 +166,24 @@ pub enum Kind {
         /// The length of each pause.
         ms: Millis,
     },
+    /// Waits until a sequencer has an open batch, and kills all nodes.
+    KillAllInBatch {
+        /// Time from that moment to the kills.
+        after_us: u64,
+        /// Time until the next lives.
+        down_ms: Millis,
+    },
+    /// Waits until a sequencer has an open batch, and keeps it open while that node makes snapshots. Then it kills it.
+    SnapshotInBatch {
+        /// Time until the next life.
+        down_ms: Millis,
+    },
+    /// Waits until a sequencer answers a client of its own node. Then it is paused before others hear of its watermark,
+    /// and a shard of that batch loses its quorum.
+    LoseLeadAtAnswer {
+        /// The length of the pauses.
+        ms: Millis,
+    },
     /// Waits until a shard is in this stage of a move, and kills the node that joins or leaves there.
     KillInStage {
         /// The stage.
@@ -258,6 +277,9 @@ impl Kind {
             Kind::KillMover { .. } | Kind::KillInStage { .. } => "kill in a move",
             Kind::KillInBatch { .. } => "kill in a batch",
             Kind::BlockInBatch { .. } => "quorum lost in a batch",
+            Kind::KillAllInBatch { .. } => "kill of all in a batch",
+            Kind::SnapshotInBatch { .. } => "snapshot in a batch",
+            Kind::LoseLeadAtAnswer { .. } => "lead lost at an answer",
             Kind::PowerCut { node: Some(_), .. } => "power cut",
             Kind::PowerCut { node: None, .. } => "power cut of all",
             Kind::FullDisk { .. } => "full disk",
@@ -502,10 +524,10 @@ impl Options {
         Options { age: Some((epoch, u16::MAX - (self.seed % 7) as u16)), ..self }
     }
 
-    /// The same world without the messages of later cluster versions. They would change the course of a chosen seed.
+    /// The same world at the cluster version of the last release, as after an upgrade of its programs.
     #[must_use]
-    pub fn at_version(self, version: u16) -> Options {
-        Options { version: Some(version), ..self }
+    pub fn before_upgrade(self) -> Options {
+        Options { version: Some(HIGHEST_VERSION - 1), ..self }
     }
 
     /// The same world with control planes instead of the authority.

@@ -23,6 +23,7 @@ const COLLECTIONS: u64 = 50;
 const LISTS: u64 = 57;
 const MOVES: u64 = 59;
 const SEQUENCE: u64 = 97;
+const AIMED_FAULTS: u64 = 98;
 
 /// The transactions of a world.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -114,7 +115,7 @@ impl Options {
         let quorums = if r.chance(300) { Quorums { n, w, r: read } } else { Quorums { n, w: n / 2 + 1, r: n / 2 + 1 } };
         let nodes = if r.chance(100) { 2 } else { (usize::from(n) + r.below(3) as usize).clamp(2, 6) };
         let mut log = LogOptions::draw(r);
-        // Without streams a world sends what cluster version 7 does.
+        // With a low limit, records travel in appends as they do to a replica that lags.
         log.limits.streamed_records = [0, 1, 3].get(seed as usize % 8).copied().unwrap_or(log.limits.streamed_records);
         let mut options = Options {
             nodes,
@@ -228,7 +229,31 @@ impl Options {
         }
         self.faults = faults(r, &self);
         let options = if self.is_on_disk { self.with_disk_faults(r) } else { self };
+        let aimed = &mut Random::new(options.seed, AIMED_FAULTS);
+        if (may_spread || options.is_on_disk) && aimed.chance(250) {
+            return options.with_aimed_faults(aimed, may_spread);
+        }
         if r.chance(500) { options.with_faults_in_batches(r, may_spread) } else { options }
+    }
+
+    /// The same world with only faults that each need several things to happen within one batch.
+    fn with_aimed_faults(mut self, r: &mut Random, may_spread: bool) -> Options {
+        self.faults.clear();
+        let mut at = r.within(FOUNDING_MS, 4000);
+        while at + 1000 < self.seconds * 1000 {
+            let (longest, down_ms) = (*r.pick(&[50, 300, 3000]), *r.pick(&[20, 500, 1500]));
+            let (kind, ms) = if may_spread && (!self.is_on_disk || r.chance(400)) {
+                let ms = r.within(2000, 3800);
+                (Kind::LoseLeadAtAnswer { ms }, ms)
+            } else if r.chance(500) {
+                (Kind::SnapshotInBatch { down_ms }, down_ms)
+            } else {
+                (Kind::KillAllInBatch { after_us: r.within(1, longest), down_ms }, down_ms)
+            };
+            self.faults.push(Fault { at, kind });
+            at += ms + r.within(300, 1500);
+        }
+        self
     }
 
     /// Few other faults are left, so that there are eras.

@@ -12,7 +12,6 @@ mod world;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use gridkv_cluster::map::{HIGHEST_VERSION, LOG_VERSION};
 use gridkv_cluster::planted::{Bug, Planted};
 
 use world::{Departure, SmallWorld, StoryStep};
@@ -97,17 +96,18 @@ pub struct BrokenPromise {
 /// # Errors
 /// The first one that breaks a promise.
 pub fn explore(story: &Story, departures: usize, planted: Planted) -> Result<u64, BrokenPromise> {
-    let of_version = |version| explore_from((story, version), &mut Vec::new(), departures, planted);
-    [LOG_VERSION, HIGHEST_VERSION].into_iter().map(of_version).sum()
+    let explore = |has_streams| explore_from((story, has_streams), &mut Vec::new(), departures, planted);
+    [false, true].into_iter().map(explore).sum()
 }
 
 fn explore_from(
-    (story, version): (&Story, u16),
+    (story, has_streams): (&Story, bool),
     schedule: &mut Vec<(usize, Departure)>,
     left: usize,
     planted: Planted,
 ) -> Result<u64, BrokenPromise> {
-    let run = catch_unwind(AssertUnwindSafe(|| SmallWorld::new(story, version, planted).run(story.steps, schedule)));
+    let run =
+        catch_unwind(AssertUnwindSafe(|| SmallWorld::new(story, has_streams, planted).run(story.steps, schedule)));
     let panicked = |panic: Box<dyn std::any::Any + Send>| {
         let text = panic.downcast_ref::<&str>().map(|text| text.to_string());
         Err(text.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_default())
@@ -117,7 +117,7 @@ fn explore_from(
     let (mut runs, last) = (1, schedule.last().map(|last| last.0));
     for next in possible.into_iter().filter(|next| left > 0 && last.is_none_or(|last| next.0 > last)) {
         schedule.push(next);
-        runs += explore_from((story, version), schedule, left - 1, planted)?;
+        runs += explore_from((story, has_streams), schedule, left - 1, planted)?;
         schedule.pop();
     }
     Ok(runs)

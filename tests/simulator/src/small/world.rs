@@ -8,7 +8,9 @@ use std::sync::Arc;
 
 use gridkv_cluster::ids::{NodeId, NodeNo, Now};
 use gridkv_cluster::log::{LogLimits, LogRequest, LogShards, RequestError, RequestKind, RequestRun, RequestRunner};
-use gridkv_cluster::map::{Candidate, Map, MapChange, NodeStorage, Quorums, Replica, ShardStep, Stage, Transition};
+use gridkv_cluster::map::{
+    Candidate, HIGHEST_VERSION, Map, MapChange, NodeStorage, Quorums, Replica, ShardStep, Stage, Transition,
+};
 use gridkv_cluster::outbox::{DoubtReason, Outbox};
 use gridkv_cluster::planted::Planted;
 use gridkv_cluster::quorum::Level;
@@ -146,7 +148,7 @@ fn candidate(node: usize, boot: u64) -> Candidate {
 }
 
 impl SmallWorld {
-    pub(super) fn new(story: &Story, version: u16, planted: Planted) -> SmallWorld {
+    pub(super) fn new(story: &Story, has_streams: bool, planted: Planted) -> SmallWorld {
         let (n, hash) = (story.copies as u8, keyspace().locate(KEY));
         let mut map = Map::create(1, 1, SHARDS, Quorums { n, w: n / 2 + 1, r: n / 2 + 1 }, candidate(0, 1));
         for node in 1..story.nodes {
@@ -156,11 +158,12 @@ impl SmallWorld {
         map.placements[shard.index()].replicas =
             (1..=u16::from(n)).map(|no| Replica { node: NodeNo(no), filling: false }).collect();
         let backlog_bytes = if story.forgets { 40 } else { 1 << 20 };
+        let streamed_records = if has_streams { LogLimits::default().streamed_records } else { 0 };
         let mut world = SmallWorld {
-            map: Arc::new(Map { version, ..map.with_log() }),
+            map: Arc::new(Map { version: HIGHEST_VERSION, ..map.with_log() }),
             shard,
             hash,
-            limits: LogLimits { backlog_bytes, ..LogLimits::default() },
+            limits: LogLimits { backlog_bytes, streamed_records, ..LogLimits::default() },
             planted,
             nodes: (0..story.nodes).map(|_| None).collect(),
             queue: VecDeque::new(),

@@ -71,6 +71,8 @@ impl World {
             Kind::PowerCut { node, down_ms } => self.cut_power(*node, *down_ms),
             Kind::CrashAtAnswer { .. } => self.await_answer(at),
             Kind::KillInBatch { .. } | Kind::BlockInBatch { .. } => self.await_batch(at),
+            Kind::KillAllInBatch { .. } | Kind::SnapshotInBatch { .. } => self.await_batch(at),
+            Kind::LoseLeadAtAnswer { .. } => self.await_answer_of_lead(at),
             Kind::PowerCutInMove { after_ms } => self.await_moved_keys(*after_ms),
             Kind::BadDisk { node, damage, down_ms } => self.damage_disk(node % nodes, *damage, *down_ms),
             Kind::CopyDirectories => self.copy_directories(),

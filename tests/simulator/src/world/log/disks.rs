@@ -25,6 +25,8 @@ const PAGE_BYTES: usize = 500;
 /// With `always`, the notes that no output waits for are synced after this time.
 const IDLE_SYNC_MS: u64 = 100;
 
+const HASTY_STEP_US: u64 = 500;
+
 /// An event of a core's disk.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::world) enum DiskEvent {
@@ -38,6 +40,8 @@ pub(in crate::world) enum DiskEvent {
     Release,
     /// The next step of a snapshot.
     Snapshot,
+    /// A further step, in a hurry. So many more follow.
+    HastySnapshot(u32),
 }
 
 impl World {
@@ -94,7 +98,7 @@ impl World {
                 self.end_request(op, told, error);
                 self.on_answer(node, told);
             }
-            CoreOutput::EndOfList(token, result) => self.end_list_request(token, result),
+            CoreOutput::EndOfList(token, result) => self.end_list_request(node, token, result),
             CoreOutput::Copied(task) => self.release_copies(task),
             CoreOutput::Commit(report) => self.on_commit_report(&report),
             CoreOutput::Reached(shard, last) => self.on_reached(node, shard, last),
@@ -196,10 +200,24 @@ impl World {
                 }
                 return;
             }
+            DiskEvent::HastySnapshot(left) => {
+                if left > 0 && self.nodes[node].paused_until <= self.time {
+                    self.step_snapshot(node, core);
+                    self.push_disk(HASTY_STEP_US, node, core, DiskEvent::HastySnapshot(left - 1));
+                }
+                return;
+            }
         }
         self.run_disk(node, core);
         if self.awake(node, || What::Log(LogEvent::Disk { node, boot, core, event: DiskEvent::Release })) {
             self.release_output(node, core);
+        }
+    }
+
+    /// Has all cores of a node make one snapshot after the other, for so long.
+    pub(super) fn hurry_snapshots(&mut self, node: usize, us: u64) {
+        for core in 0..self.nodes[node].cores.len() {
+            self.push_disk(1, node, core, DiskEvent::HastySnapshot((us / HASTY_STEP_US) as u32));
         }
     }
 

@@ -8,11 +8,12 @@
 //! - The same holds when a shard that was left out takes part again.
 //! - Each whole copy knows the last batch of which it has committed a part.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use gridkv_cluster::era::PieceReplies;
-use gridkv_cluster::ids::LogPosition;
+use gridkv_cluster::ids::{LogPosition, NodeNo};
 use gridkv_cluster::log::CopyState;
 use gridkv_cluster::map::{EraStage, Map};
 use gridkv_engine::Millis;
@@ -24,11 +25,16 @@ use crate::log::lists::PiecePlace;
 use crate::options::{Fault, Kind};
 use crate::world::{MS, What, World};
 
+/// Enough for a core to make a snapshot in a hurry, and too short for a failover.
+const SNAPSHOT_TIME: u64 = 100 * MS;
+
 /// What a world knows about its sequence.
 #[derive(Debug, Default)]
 pub(super) struct SequenceWatch {
     /// The fault that waits for an open batch.
     awaits_batch: Option<usize>,
+    /// The fault that waits until the sequencer answers a client of its own node.
+    awaits_answer: Option<usize>,
     /// By shard and node: the highest position that has been in its log, and in its journal.
     reached: BTreeMap<(u16, usize), LogPosition>,
     /// By shard: the last batch that a primary has committed, and its commit then.
@@ -42,6 +48,10 @@ pub(super) struct SequenceWatch {
 impl World {
     pub(in crate::world) fn await_batch(&mut self, fault: usize) -> bool {
         self.log.sequence.awaits_batch.replace(fault).is_none()
+    }
+
+    pub(in crate::world) fn await_answer_of_lead(&mut self, fault: usize) -> bool {
+        self.log.sequence.awaits_answer.replace(fault).is_none()
     }
 
     /// Call it after each input that may have changed the logs of a core.
@@ -58,6 +68,14 @@ impl World {
                 self.push(after_us, What::Log(LogEvent::Kill { node, down_ms }));
             }
             Some(Kind::BlockInBatch { after_us, ms }) if !self.healed => self.block_a_shard(&map, after_us, ms),
+            Some(Kind::KillAllInBatch { after_us, down_ms }) => {
+                (0..self.nodes.len()).for_each(|node| self.push(after_us, What::Log(LogEvent::Kill { node, down_ms })));
+            }
+            Some(Kind::SnapshotInBatch { down_ms }) if !self.healed => {
+                self.hold_messages_of(node, self.time + 2 * SNAPSHOT_TIME);
+                self.hurry_snapshots(node, SNAPSHOT_TIME);
+                self.push(SNAPSHOT_TIME, What::Log(LogEvent::Kill { node, down_ms }));
+            }
             _ => {}
         }
         for (shard, copy) in copies {
@@ -83,8 +101,40 @@ impl World {
         copies.truncate(placement.replicas.len().div_ceil(2));
         // Then the era must stay without a cut.
         copies.extend(map.sequencer().filter(|_| self.random.chance(300)));
-        for no in copies {
-            let Some(node) = self.lives.get(&no).map(|life| life.0) else { continue };
+        self.pause_lives(&copies, after_us, ms);
+    }
+
+    /// Returns false if that batch has no shard which one further node can block, without stopping the control plane.
+    fn lose_lead(&mut self, node: usize, places: &[PiecePlace], ms: Millis) -> bool {
+        let (map, lead) = (self.newest.clone(), self.nodes[node].no);
+        let placements = places.iter().map(|place| map.placement(place.shard));
+        let mut copies = placements.filter(|it| it.names(lead)).flat_map(|it| &it.replicas).map(|it| it.node);
+        // The reports go to shard 0.
+        let is_fit = |other: &NodeNo| {
+            !map.placement(ShardId(0)).names(*other) && map.is_majority(|voter| ![lead, *other].contains(&voter))
+        };
+        let Some(other) = copies.find(is_fit).filter(|_| map.sequencer() == Some(lead)) else { return false };
+        self.hold_messages_of(node, self.time + ms * MS);
+        self.pause_lives(&[lead, other], 0, ms);
+        true
+    }
+
+    /// No message of a node arrives before that time, not even one that is on its way.
+    fn hold_messages_of(&mut self, node: usize, until: u64) {
+        let (sender, until) = (self.nodes[node].no, until.min(self.options.seconds * 1000 * MS));
+        (0..self.nodes.len()).filter(|to| *to != node).for_each(|to| self.network.clog(node, to, until));
+        let mut events = std::mem::take(&mut self.queue).into_vec();
+        for Reverse(event) in &mut events {
+            if matches!(event.what, What::Deliver { from, to, .. } if from == sender && to != node) {
+                event.at = event.at.max(until);
+            }
+        }
+        self.queue = events.into();
+    }
+
+    fn pause_lives(&mut self, lives: &[NodeNo], after_us: u64, ms: Millis) {
+        for no in lives {
+            let Some(node) = self.lives.get(no).map(|life| life.0) else { continue };
             self.options.faults.push(Fault { at: self.time / MS, kind: Kind::Pause { node, ms } });
             self.push(after_us, What::Fault { at: self.options.faults.len() - 1, tries: 0 });
         }
@@ -147,9 +197,15 @@ impl World {
     }
 
     /// The reply to a sequenced request leaves its node.
-    pub(super) fn judge_sequenced(&mut self, reply: &[u8]) {
+    pub(super) fn on_sequenced_reply(&mut self, node: usize, reply: &[u8]) {
         let Some(replies) = PieceReplies::read(reply).filter(|replies| replies.refused.is_none()) else { return };
         let places = Vec::from_iter(replies.filter_map(|reply| self.log.lists.cells.borrow().place_of_piece(reply)));
+        if let Some(fault) = self.log.sequence.awaits_answer.filter(|_| !self.healed)
+            && let Kind::LoseLeadAtAnswer { ms } = self.options.faults[fault].kind
+            && self.lose_lead(node, &places, ms)
+        {
+            self.log.sequence.awaits_answer = None;
+        }
         places.into_iter().for_each(|place| self.demand_majority("a batch is answered", place));
     }
 

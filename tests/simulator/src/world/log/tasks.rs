@@ -265,9 +265,9 @@ impl World {
         }
     }
 
-    pub(super) fn end_list_request(&mut self, token: u64, result: Result<Vec<u8>, RequestError>) {
+    pub(super) fn end_list_request(&mut self, node: usize, token: u64, result: Result<Vec<u8>, RequestError>) {
         let (task, place, is_sequenced) = self.log.lists.requests[(token & !LIST_TOKEN) as usize];
-        result.iter().filter(|_| is_sequenced).for_each(|reply| self.judge_sequenced(reply));
+        result.iter().filter(|_| is_sequenced).for_each(|reply| self.on_sequenced_reply(node, reply));
         let Some((post, place)) = self.log.lists.tasks.get(&task).map(|task| &task.post).zip(place) else { return };
         let is_certain = |error| matches!(error, RequestError::Failed(_));
         let mut post = post.borrow_mut();
@@ -385,7 +385,7 @@ impl World {
                 (Some(log), RequestForm::Plain(kind, level)) => {
                     log.begin(now, LogRequest { token, hash, kind, level, bytes: &[&bytes] })
                 }
-                (None, _) => self.end_list_request(token, Err(RequestError::Unknown)),
+                (None, _) => self.end_list_request(node, token, Err(RequestError::Unknown)),
             }
             cores.push(core);
         }

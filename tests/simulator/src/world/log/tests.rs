@@ -140,14 +140,14 @@ fn a_counted_loss_keeps_the_copy_that_was_about_to_leave() {
 /// returned primary, and the next primary has a lower commit.
 #[test]
 fn a_full_sync_ahead_of_the_new_primary_begins_again() {
-    assert_eq!(crate::run(&Options::of_log_on_disk(70, 15).at_version(9), Planted::default()).violation, None);
+    assert_eq!(crate::run(&Options::of_log_on_disk(70, 15), Planted::default()).violation, None);
 }
 
 /// A shard that has lost all whole copies keeps the keys that are left. This seed leaves one that is in
 /// the middle of its full sync.
 #[test]
 fn a_shard_goes_on_with_half_of_a_full_sync_if_nothing_else_is_left() {
-    let options = Options::of_log_on_disk(717, 15).with_rewinds().aged().at_version(9);
+    let options = Options::of_log_on_disk(717, 15).with_rewinds().aged();
     let mut world = World::new(&options, Planted::default(), Trace::new());
     assert_eq!(world.run(), None);
     world.log.history.remains.clear();
@@ -283,7 +283,7 @@ fn a_single_copy_syncs_a_step_of_a_move_before_its_answer() {
 /// timeout only if they do not wait behind the releases of the try before. The planted retries fill the link.
 #[test]
 fn a_move_ends_although_its_rest_has_timed_out_on_a_slow_link() {
-    let mut options = Options::of_log_on_disk(2671, 15).at_version(9).with_transactions().with_moves().aged();
+    let mut options = Options::of_log_on_disk(2671, 15).with_transactions().with_moves().aged();
     options.timeout_ms = 400;
     options.log.iter_mut().for_each(|log| (log.limits.window_bytes, log.limits.timeout_ms) = (300, 400));
     #[cfg(feature = "planted")]
@@ -295,7 +295,7 @@ fn a_move_ends_although_its_rest_has_timed_out_on_a_slow_link() {
 /// named primary just before it sees that the other node is up.
 #[test]
 fn after_a_counted_loss_an_empty_copy_waits_for_the_node_that_starts_with_the_data() {
-    let options = Options::of_log_on_disk(11356, 15).at_version(9).with_transactions();
+    let options = Options::of_log_on_disk(11356, 15).with_transactions();
     #[cfg(feature = "planted")]
     assert!(crate::run(&options, Planted::with(Bug::EmptyCopyWinsAlone)).violation.is_some());
     assert_eq!(crate::run(&options, Planted::default()).violation, None);
