@@ -29,7 +29,8 @@ use crate::request::{
 use crate::resp::Protocol;
 use crate::sequence::{ClusterSequencer, RunTerms};
 
-/// All that a session needs from its core.
+/// All that a session needs from its core. Only its entrances and the way up to a command's route take this; every
+/// other function names the traits that it uses.
 pub trait Backplane:
     CoreFacts
     + OwnData
@@ -60,6 +61,14 @@ impl<
 > Backplane for T
 {
 }
+
+/// What it takes to run or send a request whose keys are known. It reaches no user, subscription, script or run.
+pub(super) trait KeyedRequests:
+    CoreFacts + OwnData + KeyHints + OwnCopies + Dispatch + ReplyMemory + CallAccounts
+{
+}
+
+impl<T: CoreFacts + OwnData + KeyHints + OwnCopies + Dispatch + ReplyMemory + CallAccounts> KeyedRequests for T {}
 
 /// The state of the node, as far as admitting and planning need it.
 pub trait CoreFacts {

@@ -9,7 +9,10 @@ use gridkv_engine::reply::Reply;
 use super::memory;
 use super::replies::Loudness;
 use super::stateless::{answer_stateless, is_stateless};
-use super::{Backplane, CommandLine, CommandOutcome, ReplyMode, Session};
+use super::{
+    Backplane, CallAccounts, CommandLine, CommandOutcome, CoreFacts, Dispatch, NodeLogins, ReplyMode, SequencedRuns,
+    Session,
+};
 use crate::frame::{LEVEL_ALL, LEVEL_EXACTLY, LEVEL_ONE};
 use crate::request::{AccessRefusal, CallEnd, ClientAccess, RefusalContext, RefusalKind, Requester, numbered};
 use crate::resp::{Protocol, Writer};
@@ -130,7 +133,12 @@ impl Session {
     }
 
     /// Runs a command that changes the connection, and whose reply is OK.
-    fn change(&mut self, spec: &Spec, args: &[&[u8]], back: &mut impl Backplane) -> OwnResult {
+    fn change(
+        &mut self,
+        spec: &Spec,
+        args: &[&[u8]],
+        back: &mut (impl CoreFacts + Dispatch + NodeLogins + CallAccounts),
+    ) -> OwnResult {
         match spec.name {
             "multi" => self.multi()?,
             "discard" if self.transaction.multi.is_none() => return Err("ERR DISCARD without MULTI".into()),
@@ -184,7 +192,7 @@ impl Session {
 
     /// The same wait, before a transaction that has such a command. Its task gives no reply.
     #[inline]
-    fn awaits_copies_for_exec(&mut self, back: &mut impl Backplane) -> bool {
+    fn awaits_copies_for_exec(&mut self, back: &mut (impl Dispatch + SequencedRuns)) -> bool {
         let queue = self.transaction.multi.iter().filter(|_| back.is_ahead_of_copies()).flat_map(|multi| &multi.queue);
         let is_choice = |spec: &&Spec| spec.route == Route::Session && spec.name == "client|consistency";
         let Some(spec) = queue.map(|step| step.spec).find(is_choice) else { return false };
@@ -195,7 +203,12 @@ impl Session {
         true
     }
 
-    fn hello(&mut self, args: &[&[u8]], back: &mut impl Backplane, out: &mut Vec<u8>) -> OwnResult {
+    fn hello(
+        &mut self,
+        args: &[&[u8]],
+        back: &mut (impl CoreFacts + NodeLogins + CallAccounts),
+        out: &mut Vec<u8>,
+    ) -> OwnResult {
         let mut protocol = self.client.protocol;
         let mut name = None;
         let mut login = None;
@@ -261,7 +274,13 @@ impl Session {
         Ok(())
     }
 
-    fn log_in(&mut self, command: &[u8], user: &[u8], password: &[u8], back: &mut impl Backplane) -> OwnResult {
+    fn log_in(
+        &mut self,
+        command: &[u8],
+        user: &[u8],
+        password: &[u8],
+        back: &mut (impl NodeLogins + CallAccounts),
+    ) -> OwnResult {
         let Some(user) = back.login(user, password) else {
             let (kind, context) = (RefusalKind::Login, RefusalContext::Alone);
             back.deny(&self.client, AccessRefusal { kind, context, object: command, user });
@@ -272,7 +291,7 @@ impl Session {
         Ok(())
     }
 
-    fn auth(&mut self, args: &[&[u8]], back: &mut impl Backplane) -> OwnResult {
+    fn auth(&mut self, args: &[&[u8]], back: &mut (impl NodeLogins + CallAccounts)) -> OwnResult {
         match args {
             // Clients often give their Sentinels the password of the data.
             [_, _] if self.client.is_at_sentinel && !back.needs_password() => Ok(()),
@@ -285,7 +304,7 @@ impl Session {
         }
     }
 
-    fn reset(&mut self, back: &mut impl Backplane, out: &mut Vec<u8>) {
+    fn reset(&mut self, back: &mut (impl Dispatch + NodeLogins), out: &mut Vec<u8>) {
         self.end_multi();
         self.client.protocol = Protocol::Resp2;
         self.client.database = Database::FIRST;

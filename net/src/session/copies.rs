@@ -5,7 +5,7 @@
 use gridkv_engine::command::Spec;
 use gridkv_engine::hash::KeyHash;
 
-use super::{Backplane, CommandOutcome, Session};
+use super::{CommandOutcome, KeyedRequests, OwnCopies, Session};
 use crate::frame::LEVEL_ONE;
 
 /// A command with more arguments goes the way of any other.
@@ -15,7 +15,7 @@ impl Session {
     /// Whether a GET may run here. Only the core knows whether it may pass earlier requests under a lease, or
     /// earlier reads of its key.
     #[inline]
-    pub(super) fn may_read_copy(&self, key: (KeyHash, &[u8]), back: &mut impl Backplane) -> bool {
+    pub(super) fn may_read_copy(&self, key: (KeyHash, &[u8]), back: &mut impl OwnCopies) -> bool {
         back.reads_copies()
             && (self.client.level == LEVEL_ONE && !self.claims.may_have(key.0) || !self.is_waiting())
             && back.shows([key].into_iter())
@@ -26,7 +26,7 @@ impl Session {
     pub(super) fn read_copies(
         &mut self,
         (spec, args): (&'static Spec, &[&[u8]]),
-        back: &mut impl Backplane,
+        back: &mut impl KeyedRequests,
         out: &mut Vec<u8>,
     ) -> Option<CommandOutcome> {
         let (keyspace, protocol) = (back.placement().keyspace(), self.client.protocol);

@@ -12,7 +12,10 @@ use super::commands::OwnResult;
 use super::memory::{self, MemoryVerdict};
 use super::route::touch_of;
 use super::transaction::{ClientChoices, Watching, bytes_of};
-use super::{Backplane, CommandOutcome, Multi, ReplyMode, Session, SessionNote, sentinel};
+use super::{
+    Backplane, CallAccounts, CommandOutcome, CoreFacts, KeyedRequests, Multi, ReplyMemory, ReplyMode, Session,
+    SessionNote, sentinel,
+};
 use crate::budget::{FREE_BYTES, MemoryNeed};
 use crate::mesh::CoreId;
 use crate::request::packed::{Packer, QueuedCommand, USUAL_ARGUMENTS, Watched, WatchedState, discarded};
@@ -50,7 +53,7 @@ impl Session {
         &mut self,
         spec: &'static Spec,
         args: &[&[u8]],
-        back: &mut impl Backplane,
+        back: &mut (impl CoreFacts + ReplyMemory + CallAccounts),
         out: &mut Vec<u8>,
     ) -> CommandOutcome {
         let limits = back.limits();
@@ -103,7 +106,7 @@ impl Session {
     }
 
     /// The memory that the commands of a transaction need on the way to `owner`, and for their replies.
-    fn need_of_queue(&self, queue: &[QueuedCommand], owner: Option<CoreId>, back: &mut impl Backplane) -> MemoryNeed {
+    fn need_of_queue(&self, queue: &[QueuedCommand], owner: Option<CoreId>, back: &mut impl ReplyMemory) -> MemoryNeed {
         let (mut need, mut args) = (MemoryNeed::default(), Vec::with_capacity(USUAL_ARGUMENTS));
         for step in queue {
             args.clear();
@@ -122,7 +125,7 @@ impl Session {
     pub(super) fn watch(
         &mut self,
         args: &[&[u8]],
-        back: &mut impl Backplane,
+        back: &mut impl KeyedRequests,
         out: &mut Vec<u8>,
     ) -> OwnResult<CommandOutcome> {
         if self.transaction.multi.is_some() {
@@ -230,7 +233,7 @@ impl Session {
         })
     }
 
-    fn plan_exec(&self, back: &mut impl Backplane) -> OwnResult<TransactionPlan> {
+    fn plan_exec(&self, back: &mut (impl CoreFacts + CallAccounts)) -> OwnResult<TransactionPlan> {
         let Multi { queue, broken, .. } = self.transaction.multi.as_ref().ok_or("ERR EXEC without MULTI")?;
         if *broken {
             return Err(ABORTED.into());
@@ -326,7 +329,7 @@ impl Session {
         &self,
         step: &QueuedCommand,
         paused: Option<PausedCommands>,
-        back: &mut impl Backplane,
+        back: &mut (impl CoreFacts + CallAccounts),
     ) -> Option<StartObstacle> {
         let obstacle =
             self.requester().admit_again((back.access(), paused, back.databases()), step.spec, &step.args).err()?;

@@ -14,7 +14,7 @@ use gridkv_engine::reply::Reply;
 
 use super::BEHIND_OUTAGE;
 use super::claims::Touch;
-use super::{Backplane, Client, CommandLine, Session, SessionNote};
+use super::{Backplane, CallAccounts, Client, CommandLine, Dispatch, Listeners, Session, SessionNote};
 use crate::frame::{Frame, FrameHead, FrameKind, HEAD_LEN, ReplyStatus};
 use crate::request::{CallEnd, CallRefusal, RemoteAnswer, Request, StartObstacle};
 use crate::resp::{Protocol, Writer};
@@ -157,7 +157,7 @@ impl Session {
         &mut self,
         command: &HeldCommand,
         refusal: &CallRefusal,
-        back: &mut impl Backplane,
+        back: &mut impl CallAccounts,
         out: &mut Vec<u8>,
     ) {
         command.with(|request| self.account_refusal(request, refusal, back));
@@ -166,7 +166,13 @@ impl Session {
         self.replies.answer(command.head.slot, 0, &answer, out, |_, _| {});
     }
 
-    fn publish_held(&mut self, slot: u32, request: Request<'_>, back: &mut impl Backplane, out: &mut Vec<u8>) {
+    fn publish_held(
+        &mut self,
+        slot: u32,
+        request: Request<'_>,
+        back: &mut (impl Dispatch + Listeners + CallAccounts),
+        out: &mut Vec<u8>,
+    ) {
         let Request::Command(spec, args, _) = request else { unreachable!("a message is a command") };
         let mut reply = Vec::new();
         back.begin(spec, args);

@@ -2,13 +2,13 @@
 //!
 //! A request that was named by the old one may have to follow its keys, and a later one must not overtake it.
 
-use super::{Backplane, Session};
+use super::{CoreFacts, Session};
 use crate::request::packed::QueuedCommand;
 
 impl Session {
     /// Renames the keys that it keeps. Returns false if it must wait for replies first.
     #[cold]
-    pub(super) fn follow_layout(&mut self, back: &impl Backplane) -> bool {
+    pub(super) fn follow_layout(&mut self, back: &impl CoreFacts) -> bool {
         if self.is_waiting() {
             return false;
         }

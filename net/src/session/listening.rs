@@ -12,7 +12,7 @@ use gridkv_engine::store::EventMark;
 
 use super::commands::OwnResult;
 use super::replies::Loudness;
-use super::{Backplane, CommandOutcome, Session};
+use super::{Backplane, CommandOutcome, Listeners, Session};
 use crate::resp::{Protocol, Writer};
 
 /// What a client gets without a request.
@@ -138,7 +138,7 @@ impl Session {
     }
 
     /// Follows each command of an EXEC that runs them one by one. After the last, it writes the pushes that waited.
-    pub(super) fn after_queued(&mut self, since: EventMark, back: &mut impl Backplane, out: &mut Vec<u8>) {
+    pub(super) fn after_queued(&mut self, since: EventMark, back: &mut impl Listeners, out: &mut Vec<u8>) {
         if self.listening.is_tracking {
             back.end_tracked(since, false);
         }
@@ -211,7 +211,7 @@ impl Session {
         &mut self,
         spec: &'static Spec,
         args: &[&[u8]],
-        back: &mut impl Backplane,
+        back: &mut impl Listeners,
         out: &mut Vec<u8>,
     ) -> OwnResult {
         let mut reply = Vec::new();
@@ -236,7 +236,7 @@ impl Session {
         &mut self,
         spec: &'static Spec,
         args: &[&[u8]],
-        back: &mut impl Backplane,
+        back: &mut impl Listeners,
         out: &mut Vec<u8>,
     ) -> OwnResult<CommandOutcome> {
         let Some(receivers) = back.publish(spec, args)? else { return Ok(CommandOutcome::Later) };

@@ -4,7 +4,7 @@
 use gridkv_engine::buffer::{ArgumentNeed, LONG_TABLE};
 use gridkv_engine::store::RequestName;
 
-use super::{Backplane, CommandOutcome, Session};
+use super::{Backplane, CommandOutcome, CoreFacts, Session};
 use crate::resp::ArgumentSpan;
 
 impl Session {
@@ -31,7 +31,7 @@ impl Session {
     }
 
     /// A command whose key gets a mark has a second table.
-    fn need_of_tables(&self, spans: &[ArgumentSpan], bytes: &[u8], back: &impl Backplane) -> ArgumentNeed {
+    fn need_of_tables(&self, spans: &[ArgumentSpan], bytes: &[u8], back: &impl CoreFacts) -> ArgumentNeed {
         let is_marked = back.rules().mark(self.client.database, spans[1].of(bytes)).is_some();
         ArgumentNeed { count: spans.len(), tables: 1 + usize::from(is_marked), bytes: bytes.len() }
     }

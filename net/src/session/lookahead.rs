@@ -8,7 +8,7 @@ use gridkv_engine::database::Database;
 use gridkv_engine::hash::KeyHash;
 
 use super::reads::uses_store_soon;
-use super::{Backplane, Session};
+use super::{CoreFacts, KeyHints, OwnData, Session};
 
 const COMMANDS: usize = 16;
 
@@ -41,7 +41,12 @@ fn take_command<'a>(input: &mut &'a [u8]) -> Option<&'a [u8]> {
 impl Session {
     /// Prefetches from a command of the input on, if others follow it. None is skimmed twice, however often it stalls.
     #[inline(always)]
-    pub(super) fn look_ahead(&mut self, input: &[u8], command: Range<usize>, back: &impl Backplane) {
+    pub(super) fn look_ahead(
+        &mut self,
+        input: &[u8],
+        command: Range<usize>,
+        back: &(impl CoreFacts + OwnData + KeyHints),
+    ) {
         let start = self.input.handled + command.start as u64;
         if command.end < input.len() && start >= self.input.skimmed && self.plain && uses_store_soon(back) {
             self.input.skimmed = start + prefetch_keys(&input[command.start..], self.client.database, back) as u64;
@@ -51,7 +56,7 @@ impl Session {
 
 /// Returns the number of bytes that it has skimmed.
 #[inline(never)]
-fn prefetch_keys(input: &[u8], database: Database, back: &impl Backplane) -> usize {
+fn prefetch_keys(input: &[u8], database: Database, back: &(impl CoreFacts + KeyHints)) -> usize {
     let (mut rest, mut hashes, mut count, mut last) = (input, [KeyHash::MIN; COMMANDS], 0, &[][..]);
     for at in 0..COMMANDS {
         let Some(key) = take_command(&mut rest) else { break };

@@ -9,7 +9,7 @@
 use gridkv_engine::command::Spec;
 
 use super::input::{InputBuffer, MOST_MOVED};
-use super::{Backplane, CommandOutcome, Session};
+use super::{Backplane, CallAccounts, CommandOutcome, ReplyMemory, Session};
 use crate::budget::{FREE_BYTES, LITTLE, MemoryNeed};
 use crate::resp::{ArgumentSpan, Protocol};
 
@@ -108,7 +108,7 @@ impl Session {
     pub(super) fn lacks(
         &mut self,
         need: MemoryNeed,
-        back: &mut impl Backplane,
+        back: &mut (impl ReplyMemory + CallAccounts),
         out: &mut Vec<u8>,
     ) -> Option<CommandOutcome> {
         if need.bytes <= FREE_BYTES {
@@ -122,14 +122,14 @@ impl Session {
     pub(super) fn lacks_for_copy(
         &mut self,
         need: MemoryNeed,
-        back: &mut impl Backplane,
+        back: &mut (impl ReplyMemory + CallAccounts),
         out: &mut Vec<u8>,
     ) -> Option<CommandOutcome> {
         let verdict = self.reserve_copy(need, back, out);
         self.follow(verdict, back, out)
     }
 
-    pub(super) fn reserve_copy(&self, need: MemoryNeed, back: &mut impl Backplane, out: &[u8]) -> MemoryVerdict {
+    pub(super) fn reserve_copy(&self, need: MemoryNeed, back: &mut impl ReplyMemory, out: &[u8]) -> MemoryVerdict {
         if need.bytes == 0 { MemoryVerdict::Granted } else { back.reserve_input(need, self.is_ahead(out)) }
     }
 
@@ -138,7 +138,7 @@ impl Session {
     pub(super) fn follow(
         &mut self,
         verdict: MemoryVerdict,
-        back: &mut impl Backplane,
+        back: &mut impl CallAccounts,
         out: &mut Vec<u8>,
     ) -> Option<CommandOutcome> {
         match verdict {
@@ -155,7 +155,7 @@ impl Session {
     pub(super) fn lacks_tables(
         &mut self,
         arguments: usize,
-        back: &mut impl Backplane,
+        back: &mut (impl ReplyMemory + CallAccounts),
         out: &mut Vec<u8>,
     ) -> Option<CommandOutcome> {
         let need = MemoryNeed::of(arguments * PER_ARGUMENT);
@@ -175,7 +175,7 @@ impl Session {
 
     /// Refuses a command whose name was not looked at.
     #[cold]
-    fn refuse_unread(&mut self, text: &str, back: &mut impl Backplane, out: &mut Vec<u8>) {
+    fn refuse_unread(&mut self, text: &str, back: &mut impl CallAccounts, out: &mut Vec<u8>) {
         self.asked = None;
         self.refuse(text, back, out);
         self.after_skip(true);
@@ -218,7 +218,7 @@ impl Session {
     }
 
     /// Drops the input that has run, and the memory that the rest does not need.
-    fn compact_input(&mut self, back: &impl Backplane, out: &[u8]) {
+    fn compact_input(&mut self, back: &impl ReplyMemory, out: &[u8]) {
         self.input.buffer.drain(..std::mem::take(&mut self.input.at));
         let needed = (self.input.buffer.len().max(self.input.awaited) + INPUT_SLACK).max(KEPT_INPUT);
         if self.input.buffer.room() > KEPT_INPUT && self.is_ahead(out) && back.is_short_of_memory() {
@@ -313,7 +313,7 @@ impl Session {
 
     /// Drops bytes of a refused command. Returns those behind it.
     #[cold]
-    pub(super) fn skip<'a>(&mut self, bytes: &'a [u8], back: &mut impl Backplane, out: &mut Vec<u8>) -> &'a [u8] {
+    pub(super) fn skip<'a>(&mut self, bytes: &'a [u8], back: &mut impl CallAccounts, out: &mut Vec<u8>) -> &'a [u8] {
         let Some(skipped) = &mut self.input.skipped else { return bytes };
         let rest = match skipped.skip(bytes) {
             Ok(None) => return b"",

@@ -11,7 +11,7 @@ use gridkv_engine::command::{CommandId, Route, Spec};
 use gridkv_engine::hash::ShardId;
 
 use super::runs::{InputSpan, RUN_BYTES, are_bounded, stays_in_run};
-use super::{Backplane, Multi, ReplyMode, Session};
+use super::{Backplane, CoreFacts, Multi, ReplyMode, SequencedRuns, Session};
 use crate::request::ShardSharing;
 use crate::resp::ArgumentSpan;
 use crate::sequence::ClusterSequencer;
@@ -57,7 +57,7 @@ impl Session {
     /// Takes over its own choice, or that of the node. Returns the offsets of the input, from `at` on, at which
     /// commands may begin without a further look.
     #[inline]
-    pub(super) fn choose_order(&mut self, at: usize, back: &impl Backplane) -> Range<usize> {
+    pub(super) fn choose_order(&mut self, at: usize, back: &(impl CoreFacts + SequencedRuns)) -> Range<usize> {
         let (limits, chosen) = (back.limits(), self.client.is_ordered);
         let (sharing, wants_runs) = (back.sharing(), chosen.unwrap_or(limits.are_runs_ordered));
         self.order.way = match sharing {
@@ -82,7 +82,7 @@ impl Session {
 
     /// Whether the next command must wait for the end of the last one, or for its changes to be in the log.
     #[inline]
-    pub(super) fn awaits_last(&mut self, back: &mut impl Backplane, out: &[u8]) -> bool {
+    pub(super) fn awaits_last(&mut self, back: &mut impl SequencedRuns, out: &[u8]) -> bool {
         let is_known = self.order.log_wait == LogWait::Done
             || self.order.log_wait == LogWait::Heard && out.is_empty() && self.reply_mode == ReplyMode::On;
         if self.is_waiting() {
@@ -93,7 +93,7 @@ impl Session {
     }
 
     #[inline(never)]
-    fn awaits_log(&mut self, back: &mut impl Backplane) -> bool {
+    fn awaits_log(&mut self, back: &mut impl SequencedRuns) -> bool {
         let position = if let LogWait::Until(position) = self.order.log_wait { position } else { back.log_position() };
         let is_safe = back.is_logged(position);
         self.order.log_wait = if is_safe { LogWait::Done } else { LogWait::Until(position) };
@@ -107,16 +107,16 @@ impl Session {
         command
     }
 
-    /// Decides on the commands from an offset on, and moves it behind those that are done. Returns the offsets at which
-    /// commands may begin; `None` if the session has stalled.
+    /// Decides on the commands from an offset on. Returns the offsets at which commands may begin, which start
+    /// behind those that are done; `None` if they have to wait.
     pub(super) fn next_span(
         &mut self,
-        (input, at): (&[u8], &mut usize),
+        (input, start): (&[u8], usize),
         tools: (&mut Vec<ArgumentSpan>, bool),
         back: &mut impl Backplane,
         out: &mut Vec<u8>,
     ) -> Option<Range<usize>> {
-        let (start, span) = (*at, self.begin_span(&input[*at..], tools, back, out));
+        let span = self.begin_span(&input[start..], tools, back, out);
         let alone = self.go_alone(start..start + 1);
         match span {
             InputSpan::InPlace(len) => {
@@ -124,20 +124,14 @@ impl Session {
                 Some(start..start + len)
             }
             InputSpan::Alone => Some(alone),
-            InputSpan::Done(len) => {
-                *at += len;
-                Some(*at..*at)
-            }
-            InputSpan::Waits => {
-                self.stalled = true;
-                None
-            }
+            InputSpan::Done(len) => Some(start + len..start + len),
+            InputSpan::Waits => None,
         }
     }
 
     /// Whether a command goes on although the time of its pipeline is over, because it belongs to a run.
     #[cold]
-    pub(super) fn keeps_core(&self, spec: &'static Spec, args: &[&[u8]], back: &mut impl Backplane) -> bool {
+    pub(super) fn keeps_core(&self, spec: &'static Spec, args: &[&[u8]], back: &mut impl SequencedRuns) -> bool {
         match (spec.route, &self.transaction.multi) {
             _ if self.is_drafting() => true,
             _ if !self.order.is_in_place || !(1..RUN_BYTES).contains(&self.order.bytes_in_span) => false,

@@ -9,7 +9,7 @@
 
 use gridkv_engine::command::{AtomicRole, Flags, Property, Spec};
 
-use super::{Backplane, Multi, Session, SessionOrder};
+use super::{CallAccounts, CoreFacts, Multi, Session, SessionOrder};
 use crate::request::ShardSharing;
 
 /// The error of the writes behind such a command.
@@ -35,7 +35,7 @@ fn may_write(spec: &Spec) -> bool {
 impl Session {
     /// A command has got such an error.
     #[cold]
-    pub(super) fn on_outage(&mut self, back: &impl Backplane) {
+    pub(super) fn on_outage(&mut self, back: &impl CoreFacts) {
         let is_ordered = self.order.way != SessionOrder::PerKey && back.sharing() == ShardSharing::Logged;
         self.runs.is_behind_outage |= is_ordered && self.input_bytes() > 0;
         self.update_plain();
@@ -44,7 +44,7 @@ impl Session {
     /// Refuses a command behind that error if it may write. Returns whether it has. A transaction is judged at its
     /// EXEC.
     #[cold]
-    pub(super) fn stops_behind_outage(&mut self, spec: &Spec, back: &mut impl Backplane, out: &mut Vec<u8>) -> bool {
+    pub(super) fn stops_behind_outage(&mut self, spec: &Spec, back: &mut impl CallAccounts, out: &mut Vec<u8>) -> bool {
         let stops = self.transaction.multi.is_none() && may_write(spec);
         self.transaction.multi.iter_mut().for_each(|multi| multi.is_behind_outage |= may_write(spec));
         if stops {

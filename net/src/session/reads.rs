@@ -7,7 +7,7 @@
 use gridkv_engine::command::CommandId;
 
 use super::window::SMALL_ANSWER;
-use super::{AHEAD, Ahead, Backplane, CommandOutcome, Session};
+use super::{AHEAD, Ahead, CommandOutcome, CoreFacts, KeyHints, KeyedRequests, OwnData, Session};
 use crate::frame::Frame;
 use crate::request::ShardSharing;
 
@@ -40,7 +40,7 @@ impl Session {
         &mut self,
         ahead: &[Ahead],
         key_of: impl Fn(&Ahead) -> &'k [u8],
-        back: &mut impl Backplane,
+        back: &mut impl KeyedRequests,
         out: &mut Vec<u8>,
     ) -> usize {
         let (protocol, max_key) = (self.client.protocol, back.limits().max_key);
@@ -90,7 +90,7 @@ impl Session {
         &mut self,
         (ahead, input): (&[Ahead], &[u8]),
         key_of: impl Fn(&Ahead) -> &'k [u8],
-        back: &mut impl Backplane,
+        back: &mut impl KeyedRequests,
         out: &mut Vec<u8>,
     ) -> usize {
         // With a few of them, the others would lose more than these gain.
@@ -122,7 +122,7 @@ impl Session {
         ahead: &[Ahead],
         are_reads: bool,
         key_of: impl Fn(&Ahead) -> &'k [u8],
-        back: &mut impl Backplane,
+        back: &mut impl KeyedRequests,
         out: &mut Vec<u8>,
     ) -> usize {
         let (mut own, mut away) = (AheadPositions::NONE, AheadPositions::NONE);
@@ -175,13 +175,13 @@ impl Session {
 
 /// Whether a request looks its key up as soon as it begins. The replicated log loads the keys that it needs itself.
 #[inline(always)]
-pub(super) fn uses_store_soon(back: &impl Backplane) -> bool {
+pub(super) fn uses_store_soon(back: &(impl CoreFacts + OwnData)) -> bool {
     back.runs(back.here()) || back.sharing() != ShardSharing::Logged
 }
 
 /// First all buckets, then all records, so that the cache misses overlap.
 #[inline(always)]
-fn prefetch<'a>(commands: impl Iterator<Item = &'a Ahead> + Clone, back: &impl Backplane) {
+fn prefetch<'a>(commands: impl Iterator<Item = &'a Ahead> + Clone, back: &(impl CoreFacts + OwnData + KeyHints)) {
     if !uses_store_soon(back) {
         return;
     }

@@ -7,7 +7,10 @@ use gridkv_engine::command::{AtomicRole, Flags, Merge, Property, Route, Spec};
 use gridkv_engine::hash::{KeyHash, Keyspace};
 
 use super::claims::Touch;
-use super::{Backplane, CommandLine, CommandOutcome, Session, SessionNote, SessionOrder};
+use super::{
+    Backplane, CallAccounts, CommandLine, CommandOutcome, CoreFacts, Dispatch, KeyedRequests, OwnData, ReplyMemory,
+    Session, SessionNote, SessionOrder,
+};
 use crate::budget::MemoryNeed;
 use crate::frame::ReplyStatus;
 use crate::mesh::CoreId;
@@ -120,7 +123,7 @@ impl Session {
     pub(super) fn in_task(
         &mut self,
         (spec, args): CommandLine<'_>,
-        back: &mut impl Backplane,
+        back: &mut (impl Dispatch + ReplyMemory + CallAccounts),
         out: &mut Vec<u8>,
     ) -> CommandOutcome {
         // Only further work of a batch comes here behind a barrier.
@@ -143,7 +146,7 @@ impl Session {
         &mut self,
         (spec, args): CommandLine<'_>,
         hash: KeyHash,
-        back: &mut impl Backplane,
+        back: &mut impl KeyedRequests,
         out: &mut Vec<u8>,
     ) -> CommandOutcome {
         let (owner, keyspace) = (back.placement().owner_of(hash), back.placement().keyspace());
@@ -196,7 +199,7 @@ impl Session {
         &mut self,
         call @ (spec, args): CommandLine<'_>,
         merge: Merge,
-        back: &mut impl Backplane,
+        back: &mut impl KeyedRequests,
         out: &mut Vec<u8>,
     ) -> CommandOutcome {
         let (keyspace, touch) = (back.placement().keyspace(), touch_of(spec, back));
@@ -227,7 +230,7 @@ impl Session {
         &mut self,
         call @ (spec, args): CommandLine<'_>,
         merge: Merge,
-        back: &mut impl Backplane,
+        back: &mut impl KeyedRequests,
         out: &mut Vec<u8>,
     ) -> CommandOutcome {
         let (here, writes) = (back.here().0, spec.flags.contains(Flags::WRITE));
@@ -268,7 +271,7 @@ impl Session {
         (spec, args): CommandLine<'_>,
         (parts, own): (&[CommandPart<'_>], Option<u16>),
         mut gathering: Gathering,
-        back: &mut impl Backplane,
+        back: &mut (impl OwnData + Dispatch + CallAccounts),
         out: &mut Vec<u8>,
     ) -> Option<u32> {
         let (protocol, mut call) = (self.client.protocol, back.begin_parts(spec, args));
@@ -310,7 +313,7 @@ impl Session {
         slot: u32,
         keys: impl IntoIterator<Item = KeyHash>,
         touch: Touch,
-        back: &impl Backplane,
+        back: &impl CoreFacts,
     ) {
         let touch = match back.sharing() {
             ShardSharing::Alone if self.order.is_in_place => return self.barrier.slot = Some(slot),
@@ -329,7 +332,7 @@ fn hashes_of(spec: &'static Spec, args: &[&[u8]], keyspace: Keyspace) -> impl It
 
 /// How a command uses its keys.
 #[inline]
-pub(super) fn touch_of(spec: &Spec, back: &impl Backplane) -> Touch {
+pub(super) fn touch_of(spec: &Spec, back: &impl CoreFacts) -> Touch {
     match spec.flags.contains(Flags::WRITE) {
         true if back.sharing() == ShardSharing::Logged => Touch::OrderedWrite,
         true => Touch::Write,

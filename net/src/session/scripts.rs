@@ -8,7 +8,7 @@
 use gridkv_engine::command::{self, Spec};
 use gridkv_engine::hash::KeyHash;
 
-use super::{Backplane, CommandOutcome, Session};
+use super::{Backplane, CommandOutcome, DirectScripts, Session};
 use crate::budget::FREE_BYTES;
 use crate::mesh::CoreId;
 use crate::request::RemoteAnswer;
@@ -97,7 +97,7 @@ impl Session {
 
     /// Takes a script that has come back.
     #[cold]
-    pub(super) fn on_returned_script(&mut self, slot: u32, answer: &RemoteAnswer<'_>, back: &mut impl Backplane) {
+    pub(super) fn on_returned_script(&mut self, slot: u32, answer: &RemoteAnswer<'_>, back: &mut impl DirectScripts) {
         if let Some(run) = &mut self.barrier.scripts {
             run.returned.push((slot, ScriptTry::from_aux(answer.aux), answer.bytes.to_vec()));
         }

@@ -20,7 +20,7 @@ use crate::frame::{Batch, FrameHead};
 use crate::mesh::CoreId;
 use crate::request::packed::WatchedState;
 use crate::request::packed::{Transaction, TransactionStep, joined, version_bytes};
-use crate::request::{AccessRefusal, KeyPlacement, PartedCall, ShardSharing, shards_of};
+use crate::request::{AccessRefusal, ClientAccess, KeyPlacement, PartedCall, Request, ShardSharing, shards_of};
 
 /// The time of all commands, in Unix milliseconds.
 pub const NOW: u64 = 1_700_000_000_000;

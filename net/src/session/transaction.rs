@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use gridkv_engine::database::Database;
 
 use super::memory::PER_ARGUMENT;
-use super::{Backplane, Client};
+use super::{Client, Dispatch};
 use crate::request::packed::{QueuedCommand, Watched, WatchedState};
 use crate::request::{CallEnd, RemoteAnswer};
 
@@ -57,7 +57,7 @@ impl ClientChoices {
         }
     }
 
-    pub(super) fn restore(self, client: &mut Client, back: &mut impl Backplane) {
+    pub(super) fn restore(self, client: &mut Client, back: &mut impl Dispatch) {
         (client.database, client.level) = (self.database, self.level);
         [client.name, client.lib_name, client.lib_ver] = self.names;
         [client.no_evict, client.no_touch] = self.flags;

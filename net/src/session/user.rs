@@ -9,12 +9,12 @@ use std::sync::Arc;
 
 use gridkv_engine::command::CommandId;
 
-use super::{Backplane, Client, Session};
+use super::{CallAccounts, Client, CoreFacts, NodeLogins, Session};
 use crate::request::{CallRefusal, NodeRules, RefusalContext, RequestSource, Requester, SessionUser};
 
 /// What the node allows its clients at present.
 #[inline]
-pub(super) fn rules_of(back: &impl Backplane) -> NodeRules<'_> {
+pub(super) fn rules_of(back: &impl CoreFacts) -> NodeRules<'_> {
     NodeRules {
         access: back.access(),
         together: back.rules(),
@@ -53,7 +53,7 @@ impl Client {
 impl Session {
     /// Looks the user up again if users have changed.
     #[inline]
-    pub(super) fn follow_users(&mut self, back: &impl Backplane) {
+    pub(super) fn follow_users(&mut self, back: &impl NodeLogins) {
         if self.has_old_user(back) {
             self.look_up_user(back);
         }
@@ -61,7 +61,7 @@ impl Session {
 
     /// Whether users have changed since it has looked its own up.
     #[inline]
-    pub(super) fn has_old_user(&self, back: &impl Backplane) -> bool {
+    pub(super) fn has_old_user(&self, back: &impl NodeLogins) -> bool {
         back.users_version() != self.login.checks.seen && !self.client.is_primary
     }
 
@@ -81,7 +81,7 @@ impl Session {
     }
 
     #[cold]
-    fn look_up_user(&mut self, back: &impl Backplane) {
+    fn look_up_user(&mut self, back: &impl NodeLogins) {
         match back.user(self.client.user.as_deref()) {
             Some(user) => {
                 // Whoever could not log in yet may need no password any more.
@@ -94,7 +94,7 @@ impl Session {
     }
 
     /// Makes `user` the user of this connection.
-    pub(super) fn act_as(&mut self, user: Arc<SessionUser>, back: &impl Backplane) {
+    pub(super) fn act_as(&mut self, user: Arc<SessionUser>, back: &impl NodeLogins) {
         let hot = [CommandId::GET, CommandId::SET];
         self.login.checks = UserChecks {
             seen: back.users_version(),
@@ -135,7 +135,7 @@ impl Session {
 
     /// Adds a refusal to `ACL LOG` if its reason is the user's rights.
     #[cold]
-    pub(super) fn log_denial(&self, refusal: &CallRefusal, in_transaction: bool, back: &mut impl Backplane) {
+    pub(super) fn log_denial(&self, refusal: &CallRefusal, in_transaction: bool, back: &mut impl CallAccounts) {
         if let CallRefusal::Denied(denial) = refusal
             && !self.is_repeating()
         {

@@ -5,7 +5,7 @@
 
 use gridkv_engine::command::{CommandId, Flags, Route, Spec};
 
-use super::{Backplane, Session};
+use super::{Backplane, CallAccounts, CoreFacts, NodeLogins, Session};
 use crate::frame::ReplyStatus;
 use crate::request::{CallRefusal, RemoteAnswer, Request, Requester, StartObstacle};
 
@@ -22,7 +22,7 @@ impl Session {
     ///
     /// # Errors
     /// Why it may not start now. A connection that is being closed does not wait for the end of a pause.
-    pub fn admit_again(&self, request: Request<'_>, back: &impl Backplane) -> Result<(), StartObstacle> {
+    pub fn admit_again(&self, request: Request<'_>, back: &(impl CoreFacts + NodeLogins)) -> Result<(), StartObstacle> {
         let (mut requester, present) =
             (self.requester(), self.has_old_user(back).then(|| back.user(self.client.user.as_deref())));
         if let Some(user) = &present {
@@ -36,7 +36,7 @@ impl Session {
 
     /// Counts and logs the refusal of such a request.
     #[cold]
-    pub(super) fn account_refusal(&self, request: Request<'_>, refusal: &CallRefusal, back: &mut impl Backplane) {
+    pub(super) fn account_refusal(&self, request: Request<'_>, refusal: &CallRefusal, back: &mut impl CallAccounts) {
         let command = match request {
             Request::Get(_) => CommandId::GET,
             Request::Set(..) => CommandId::SET,
@@ -54,7 +54,7 @@ impl Session {
         place: (u32, u32),
         request: Request<'_>,
         refusal: CallRefusal,
-        back: &mut impl Backplane,
+        back: &mut impl CallAccounts,
     ) {
         self.account_refusal(request, &refusal, back);
         self.window.withdrawn.push(WithdrawnRequest { place, refusal });

@@ -17,14 +17,17 @@ use crate::request::{
 use crate::resp::{ArgumentSpan, ParsedInput, Protocol, Short, Writer};
 use crate::sequence::{ClusterSequencer, KEYS_OF_MGET};
 use crate::session::held::HeldCommand;
-use crate::session::{Ahead, Backplane, CommandLine, CommandOutcome, Push, ReplyMode, Session, SessionOrder};
+use crate::session::{
+    Ahead, Backplane, CallAccounts, CommandLine, CommandOutcome, CoreFacts, Listeners, Push, ReplyMode, SequencedRuns,
+    Session, SessionOrder,
+};
 
 fn writes(spec: &Spec) -> bool {
     spec.flags.contains(Flags::WRITE) || spec.has(Property::MAY_WRITE)
 }
 
 #[inline]
-pub(in crate::session) fn has_runs(back: &impl Backplane) -> bool {
+pub(in crate::session) fn has_runs(back: &(impl CoreFacts + SequencedRuns)) -> bool {
     back.sharing() == ShardSharing::Alone || back.sequencer() == ClusterSequencer::Present
 }
 
@@ -101,7 +104,12 @@ impl PipelineRun {
 
     /// Where the frame of a request for this key goes.
     #[inline(always)]
-    fn part_for<'b>(&self, hash: KeyHash, writes: bool, back: &'b mut impl Backplane) -> &'b mut Batch {
+    fn part_for<'b>(
+        &self,
+        hash: KeyHash,
+        writes: bool,
+        back: &'b mut (impl CoreFacts + SequencedRuns),
+    ) -> &'b mut Batch {
         let owner = back.placement().owner_of(hash);
         if self.terms.is_remote() { back.remote_part(owner) } else { back.sequenced_part(owner, writes) }
     }
@@ -119,7 +127,7 @@ impl PipelineRun {
     }
 
     #[inline(always)]
-    fn add_key(&mut self, slot: u32, (hash, key): (KeyHash, &[u8]), back: &mut impl Backplane) {
+    fn add_key(&mut self, slot: u32, (hash, key): (KeyHash, &[u8]), back: &mut (impl CoreFacts + SequencedRuns)) {
         let (index, head) = (self.expect(hash, RunReply::Missing).slot, FrameHead { slot, flag: 0, ..self.head });
         let part = self.part_for(hash, false, back);
         part.push_keys(&head, [GroupKey { hash: hash.0, index, bytes: key }].into_iter());
@@ -127,7 +135,12 @@ impl PipelineRun {
     }
 
     #[inline(always)]
-    fn add_request(&mut self, (hash, request): (KeyHash, Request<'_>), writes: bool, back: &mut impl Backplane) {
+    fn add_request(
+        &mut self,
+        (hash, request): (KeyHash, Request<'_>),
+        writes: bool,
+        back: &mut (impl CoreFacts + SequencedRuns + CallAccounts),
+    ) {
         let head = self.expect(hash, RunReply::Missing);
         request.write(head, self.part_for(hash, writes, back));
         self.missing += 1;
@@ -136,14 +149,19 @@ impl PipelineRun {
         }
     }
 
-    fn add_command(&mut self, (spec, args): CommandLine<'_>, hash: KeyHash, back: &mut impl Backplane) {
+    fn add_command(
+        &mut self,
+        (spec, args): CommandLine<'_>,
+        hash: KeyHash,
+        back: &mut (impl CoreFacts + SequencedRuns + CallAccounts),
+    ) {
         self.costs.add(spec, args);
         let request = Request::Command(spec, args, Some(Protocol::from_flag(self.head.flag)));
         self.add_request((hash, request), writes(spec), back);
     }
 
     /// Adds a command with several keys for a sequencer.
-    fn add_whole(&mut self, (spec, args): CommandLine<'_>, back: &mut impl Backplane) {
+    fn add_whole(&mut self, (spec, args): CommandLine<'_>, back: &mut (impl CoreFacts + SequencedRuns + CallAccounts)) {
         if !self.are_on_one_core(spec.keys(args).map(|at| args[at]), back.placement()) {
             (self.terms.remote_cores, self.terms.needs_loans) = (Some(PrimaryCores::default()), true);
         }
@@ -152,7 +170,12 @@ impl PipelineRun {
     }
 
     /// Gives each core its part of a command.
-    fn add_in_parts(&mut self, (spec, args): CommandLine<'_>, merge: Merge, back: &mut impl Backplane) {
+    fn add_in_parts(
+        &mut self,
+        (spec, args): CommandLine<'_>,
+        merge: Merge,
+        back: &mut (impl CoreFacts + SequencedRuns + CallAccounts),
+    ) {
         if self.terms.is_remote() && self.are_on_one_core(spec.keys(args).map(|at| args[at]), back.placement()) {
             return self.add_whole((spec, args), back);
         }
@@ -195,7 +218,7 @@ impl PipelineRun {
 
 impl Session {
     /// Begins a run without commands. Returns false if the core takes none now.
-    pub(in crate::session) fn open_run(&mut self, back: &mut impl Backplane) -> bool {
+    pub(in crate::session) fn open_run(&mut self, back: &mut (impl CoreFacts + SequencedRuns + Listeners)) -> bool {
         let Some(head) = back.begin_run() else { return false };
         let run = self.sequenced.get_or_insert_default();
         run.head = FrameHead { flag: self.client.protocol.flag(), ..head };
@@ -216,7 +239,7 @@ impl Session {
     }
 
     /// Whether a command over several cores may open a run.
-    fn may_open_run(&mut self, back: &impl Backplane) -> bool {
+    fn may_open_run(&mut self, back: &(impl CoreFacts + SequencedRuns)) -> bool {
         has_runs(back) && !self.is_waiting() && !std::mem::take(&mut self.runs.goes_alone)
     }
 
@@ -225,7 +248,7 @@ impl Session {
         &mut self,
         call @ (spec, args): CommandLine<'_>,
         merge: Merge,
-        back: &mut impl Backplane,
+        back: &mut (impl CoreFacts + SequencedRuns + Listeners + CallAccounts),
     ) -> Option<CommandOutcome> {
         if !is_plain_in_parts(spec, args) || !self.is_drafting() && !self.may_open_run(back) {
             return None;
@@ -299,7 +322,7 @@ impl Session {
     pub(in crate::session) fn sequence_transaction(
         &mut self,
         plan: TransactionPlan,
-        back: &mut impl Backplane,
+        back: &mut (impl CoreFacts + SequencedRuns + Listeners + CallAccounts),
     ) -> Option<CommandOutcome> {
         let (multi, is_open) = (self.transaction.multi.as_ref()?, self.is_drafting());
         let is_meant = plan == TransactionPlan::Coordinated || is_open && matches!(plan, TransactionPlan::Owner(_));
@@ -330,7 +353,12 @@ impl Session {
     }
 
     /// Adds a transaction as one request, so that the core of a sequencer can undo it at a limit.
-    fn add_packed(&self, run: &mut PipelineRun, queue: &[QueuedCommand], back: &mut impl Backplane) {
+    fn add_packed(
+        &self,
+        run: &mut PipelineRun,
+        queue: &[QueuedCommand],
+        back: &mut (impl CoreFacts + SequencedRuns + CallAccounts),
+    ) {
         let mut packer = Packer::default();
         for step in queue {
             match self.obstacle_at_exec(step, None, back) {
@@ -348,7 +376,12 @@ impl Session {
     }
 
     /// Adds the commands of a transaction.
-    fn add_steps(&self, run: &mut PipelineRun, queue: &[QueuedCommand], back: &mut impl Backplane) {
+    fn add_steps(
+        &self,
+        run: &mut PipelineRun,
+        queue: &[QueuedCommand],
+        back: &mut (impl CoreFacts + SequencedRuns + CallAccounts),
+    ) {
         let here =
             |run: &PipelineRun| RunMark { replies: run.replies.len() as u32, said: run.said.len() as u32, ..run.end };
         let first = here(run);
@@ -428,7 +461,7 @@ impl Session {
         run: &mut PipelineRun,
         (input, mut at): (&[u8], usize),
         most: usize,
-        back: &mut impl Backplane,
+        back: &mut (impl CoreFacts + SequencedRuns + CallAccounts),
     ) -> usize {
         let (database, max_key) = (self.client.database, back.limits().max_key);
         while at < RUN_BYTES
@@ -483,7 +516,7 @@ impl Session {
         (outcome == CommandOutcome::Done).then_some(len)
     }
 
-    fn send_run(&mut self, back: &mut impl Backplane, out: &mut Vec<u8>) -> usize {
+    fn send_run(&mut self, back: &mut (impl SequencedRuns + CallAccounts), out: &mut Vec<u8>) -> usize {
         let mut run = self.sequenced.take().expect("a run is open");
         run.is_open = false;
         let mut done = 0;

@@ -37,7 +37,7 @@ use gridkv_engine::command::CommandId;
 use gridkv_engine::reply::{LongReply, Reply};
 
 use super::held::HeldCommand;
-use super::{Backplane, LogWait, Multi, ReplyMode, Session, SessionNote, is_outage};
+use super::{Backplane, CallAccounts, Listeners, LogWait, Multi, ReplyMode, Session, SessionNote, is_outage};
 use crate::budget::FREE_BYTES;
 use crate::frame::{Frame, FrameHead, ReplyStatus};
 use crate::request::{CallEnd, Gathering, PartIndex, PartedCall, RemoteAnswer};
@@ -214,7 +214,7 @@ impl PipelineRun {
 
     /// Writes the replies from a place on, up to a long one, a message or `end`. Moves the place behind them.
     #[inline]
-    fn write(&mut self, (from, end): (&mut RunMark, RunMark), back: &mut impl Backplane, out: &mut Vec<u8>) {
+    fn write(&mut self, (from, end): (&mut RunMark, RunMark), back: &mut impl CallAccounts, out: &mut Vec<u8>) {
         if self.outage.is_some() && !self.has_run {
             self.write_failed_transactions((from, end), back, out);
         }
@@ -226,7 +226,7 @@ impl PipelineRun {
     fn write_failed_transactions(
         &mut self,
         (from, end): (&mut RunMark, RunMark),
-        back: &mut impl Backplane,
+        back: &mut impl CallAccounts,
         out: &mut Vec<u8>,
     ) {
         while let Some(&(first, last)) = self.arrays.front().filter(|(_, last)| last.replies <= end.replies) {
@@ -242,7 +242,7 @@ impl PipelineRun {
         }
     }
 
-    fn write_each(&mut self, (from, end): (&mut RunMark, RunMark), back: &mut impl Backplane, out: &mut Vec<u8>) {
+    fn write_each(&mut self, (from, end): (&mut RunMark, RunMark), back: &mut impl CallAccounts, out: &mut Vec<u8>) {
         let (protocol, is_heard) = (Protocol::from_flag(self.head.flag), self.reply_mode == ReplyMode::On);
         let is_usual = is_heard && !self.has_errors;
         for (place, reply) in &mut self.replies[from.replies as usize..end.replies as usize] {
@@ -414,7 +414,7 @@ impl Session {
         &mut self,
         (run, to): (&mut PipelineRun, RunMark),
         why: RunRefusal,
-        back: &mut impl Backplane,
+        back: &mut impl Listeners,
         out: &mut Vec<u8>,
     ) {
         // The core tells of each only once.

@@ -9,7 +9,7 @@ use super::drafting::{has_runs, stays_in_run};
 use super::limits::MOST_ARGUMENTS;
 use crate::request::Request;
 use crate::resp::{ArgumentSpan, Decoder, ParsedInput, Short};
-use crate::session::{Backplane, MemoryVerdict, Session};
+use crate::session::{Backplane, CoreFacts, MemoryVerdict, OwnCopies, OwnData, ReplyMemory, SequencedRuns, Session};
 
 /// How the first bytes of an input go on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,7 +67,12 @@ impl Session {
     }
 
     /// The bytes of the first plain commands; `None` if they need a run.
-    fn survey(&mut self, input: &[u8], spans: &mut Vec<ArgumentSpan>, back: &mut impl Backplane) -> Option<usize> {
+    fn survey(
+        &mut self,
+        input: &[u8],
+        spans: &mut Vec<ArgumentSpan>,
+        back: &mut (impl CoreFacts + OwnData + SequencedRuns + ReplyMemory),
+    ) -> Option<usize> {
         // The keys of what is queued are not in the input.
         self.transaction.multi.as_ref().is_none_or(|multi| multi.queue.is_empty()).then_some(())?;
         let (input, mut at, mut decoder) = (&input[..input.len().min(2 * RUN_BYTES)], 0, Decoder::new());
@@ -96,7 +101,12 @@ impl Session {
         Some(at)
     }
 
-    fn survey_command(&self, spans: &[ArgumentSpan], bytes: &[u8], back: &mut impl Backplane) -> SurveyedCommand {
+    fn survey_command(
+        &self,
+        spans: &[ArgumentSpan],
+        bytes: &[u8],
+        back: &mut (impl CoreFacts + OwnData + SequencedRuns + ReplyMemory),
+    ) -> SurveyedCommand {
         if spans.len() > MOST_ARGUMENTS {
             return SurveyedCommand::NotPlain;
         }
@@ -116,7 +126,12 @@ impl Session {
     }
 
     #[inline]
-    fn survey_key(&self, key: &[u8], writes: bool, back: &mut impl Backplane) -> SurveyedCommand {
+    fn survey_key(
+        &self,
+        key: &[u8],
+        writes: bool,
+        back: &mut (impl CoreFacts + OwnData + SequencedRuns),
+    ) -> SurveyedCommand {
         let key = back.rules().inner(self.client.database, key);
         let hash = back.placement().keyspace().locate(&key);
         if is_at_hand((hash, &key), writes, back) { SurveyedCommand::AtHand } else { SurveyedCommand::Elsewhere }
@@ -125,7 +140,12 @@ impl Session {
     /// Answers an input of GETs from this core's keys and its copies of hot ones, if all can be. Returns its bytes.
     ///
     /// A copy that is current when it is read has been so since this call began. So all show one moment.
-    fn read_with_copies(&mut self, input: &[u8], back: &mut impl Backplane, out: &mut Vec<u8>) -> Option<usize> {
+    fn read_with_copies(
+        &mut self,
+        input: &[u8],
+        back: &mut (impl CoreFacts + OwnData + OwnCopies + SequencedRuns),
+        out: &mut Vec<u8>,
+    ) -> Option<usize> {
         let (mut keys, mut at) = (Vec::new(), 0);
         while at < input.len().min(RUN_BYTES) {
             let Short { key, value, consumed } = self.input.decoder.short(&input[at..], &back.limits().wire)?;
@@ -154,7 +174,11 @@ impl Session {
 }
 
 #[inline]
-fn is_at_hand((hash, key): (KeyHash, &[u8]), writes: bool, back: &mut impl Backplane) -> bool {
+fn is_at_hand(
+    (hash, key): (KeyHash, &[u8]),
+    writes: bool,
+    back: &mut (impl CoreFacts + OwnData + SequencedRuns),
+) -> bool {
     back.runs(back.placement().owner_of(hash))
         && !(back.may_hold()
             && (back.waits(hash, &Request::Get(key)) || writes && back.waits(hash, &Request::Set(key, b"", 0))))

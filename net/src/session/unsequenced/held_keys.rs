@@ -16,7 +16,7 @@ use crate::frame::FrameHead;
 use crate::request::{Request, ShardSharing, StartObstacle};
 use crate::session::claims::Touch;
 use crate::session::held::{HeldCommand, HeldCommands, LONGEST_LINE};
-use crate::session::{Backplane, CommandOutcome, Session};
+use crate::session::{CallAccounts, CommandOutcome, CoreFacts, Dispatch, NodeLogins, ReplyMemory, Session};
 
 /// Most bytes of a command that is held.
 const LONGEST: usize = 1 << 10;
@@ -36,7 +36,7 @@ impl Session {
         &mut self,
         hash: KeyHash,
         (request, touch): (Request<'_>, Touch),
-        back: &impl Backplane,
+        back: &(impl CoreFacts + ReplyMemory),
     ) -> CommandOutcome {
         if self.held.lines.get(&hash.0).is_some_and(|line| line.len() >= LONGEST_LINE) {
             return CommandOutcome::Later;
@@ -53,7 +53,7 @@ impl Session {
         &mut self,
         spec: &'static Spec,
         args: &[&[u8]],
-        back: &impl Backplane,
+        back: &(impl CoreFacts + ReplyMemory),
     ) -> CommandOutcome {
         let request = Request::Command(spec, args, Some(self.client.protocol));
         let Some(command) = self.keep_command(KeyHash::MIN, (request, Touch::Write), back) else {
@@ -68,7 +68,7 @@ impl Session {
         &mut self,
         hash: KeyHash,
         (request, touch): (Request<'_>, Touch),
-        back: &impl Backplane,
+        back: &(impl CoreFacts + ReplyMemory),
     ) -> Option<HeldCommand> {
         let (_, head) = request.head(FrameHead::default());
         if head.len as usize > LONGEST || back.sharing() != ShardSharing::Logged || back.is_short_of_memory() {
@@ -81,14 +81,23 @@ impl Session {
     }
 
     /// Lines have lacked room, or have waited for a request with too many keys to list.
-    pub(in crate::session) fn start_all_lines(&mut self, back: &mut impl Backplane, out: &mut Vec<u8>) {
+    pub(in crate::session) fn start_all_lines(
+        &mut self,
+        back: &mut (impl CoreFacts + Dispatch + NodeLogins + CallAccounts),
+        out: &mut Vec<u8>,
+    ) {
         for key in Vec::from_iter(self.held.lines.keys().copied()) {
             self.start_line(KeyHash(key), back, out);
         }
     }
 
     /// Starts the first commands for a key, as far as they depend on none that is under way.
-    pub(in crate::session) fn start_line(&mut self, key: KeyHash, back: &mut impl Backplane, out: &mut Vec<u8>) {
+    pub(in crate::session) fn start_line(
+        &mut self,
+        key: KeyHash,
+        back: &mut (impl CoreFacts + Dispatch + NodeLogins + CallAccounts),
+        out: &mut Vec<u8>,
+    ) {
         let owner = back.placement().owner_of(key);
         while let Some(first @ &HeldCommand { head, touch, .. }) = self.held.lines.get(&key.0).and_then(VecDeque::front)
         {

@@ -7,7 +7,7 @@ use crate::request::RequestPlan;
 use crate::resp::Short;
 use crate::session::claims::Touch;
 use crate::session::route::touch_of;
-use crate::session::{Ahead, Backplane, Session};
+use crate::session::{Ahead, CoreFacts, KeyedRequests, Session};
 
 impl Session {
     /// Runs the command at an offset on the short path, if it is a usual GET or SET. Returns where reading goes on;
@@ -17,7 +17,7 @@ impl Session {
         &mut self,
         ahead: &mut Vec<Ahead>,
         (input, at): (&[u8], usize),
-        back: &mut impl Backplane,
+        back: &mut impl KeyedRequests,
         out: &mut Vec<u8>,
     ) -> Option<usize> {
         let Short { key, value, consumed } = self.input.decoder.short(&input[at..], &back.limits().wire)?;
@@ -39,7 +39,7 @@ impl Session {
         &mut self,
         spec: &Spec,
         plan: &RequestPlan,
-        back: &impl Backplane,
+        back: &impl CoreFacts,
     ) -> bool {
         let shard = match plan {
             // A command like `MSET` that is no transaction has an owner if one core has all its shards.
