@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use gridkv_engine::backend::{DEFAULT_BACKEND, Registry};
 use gridkv_engine::buffer::{ArgumentNeed, KeptTables};
 use gridkv_engine::command::rights::Rights;
-use gridkv_engine::command::{CommandContext, CommandId, Flags, Spec};
+use gridkv_engine::command::{self, CommandContext, CommandId, Flags, Spec};
 use gridkv_engine::hash::{KeyHash, Keyspace, ShardCount};
 use gridkv_engine::reply::Reply;
 use gridkv_engine::store::RequestName;
