@@ -119,11 +119,9 @@ mod error;
 mod executor;
 mod follow;
 mod handle;
-#[doc(hidden)]
-#[deprecated(note = "a node serves its own pages: see `Builder::http`")]
-pub mod http;
 mod messages;
 pub mod metrics;
+mod migrations;
 mod node;
 pub mod transport;
 mod turn;
@@ -178,9 +176,10 @@ pub use commands::functions::keeping::stored_libraries;
 #[doc(hidden)]
 pub use error::StorageKind;
 #[doc(hidden)]
+pub use migrations::retired_settings::convert_stored_commands;
+#[doc(hidden)]
 pub use node::{remembered::DirectorySurvey, stand_in::StandInPart, stored::StoredCluster};
 
-// Programs that name what a release showed of these two keep compiling. Their newer items are not promised.
 #[doc(hidden)]
 pub use gridkv_engine as engine;
 #[doc(hidden)]

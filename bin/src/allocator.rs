@@ -24,7 +24,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
-use gridkv::engine::collection::AllocatorPage;
+use gridkv_engine::collection::AllocatorPage;
 use libmimalloc_sys::{mi_block_visit_fun, mi_heap_area_t, mi_heap_t, mi_option_set, mi_theap_get_default, mi_theap_t};
 use mimalloc::MiMalloc;
 use rustix::mm::{MapFlags, ProtFlags, mmap_anonymous, munmap};

@@ -9,8 +9,6 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Arg, ArgMatches, value_parser};
-use gridkv::trust::client::{TlsStream, TrustedServers};
-use gridkv::trust::{TrustError, exposure, identity};
 use gridkv_net::feed::{FeedReply, read_reply};
 use gridkv_net::line::OneLine;
 use gridkv_net::resp::encode_command;
@@ -18,6 +16,8 @@ use gridkv_net::text::{
     self,
     password::{self, PasswordFile},
 };
+use gridkv_net::trust::client::{TlsStream, TrustedServers};
+use gridkv_net::trust::{TrustError, exposure, identity};
 
 use crate::refusal::Refusal;
 

@@ -17,10 +17,10 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use clap::{Arg, ArgMatches, Command, value_parser};
-use gridkv::engine::Millis;
-use gridkv::engine::database::Database;
-use gridkv::engine::disk::sync_directory;
-use gridkv::engine::rdb::{DumpPayload, RdbDialect, RdbWriter, WholeValue, join_parts};
+use gridkv_engine::Millis;
+use gridkv_engine::database::Database;
+use gridkv_engine::disk::sync_directory;
+use gridkv_engine::rdb::{DumpPayload, RdbDialect, RdbWriter, WholeValue, join_parts};
 use gridkv_net::feed::{FeedReply, LibraryCodes, LoadCounts, random_seed, read_reply, shown_library};
 use gridkv_net::resp::encode_command;
 

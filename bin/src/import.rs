@@ -25,13 +25,13 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use clap::{Arg, ArgMatches, Command};
 use gridkv::StoredCluster;
-use gridkv::engine::Millis;
-use gridkv::engine::database::Database;
-use gridkv::engine::disk::{DataDirectory, DiskError, INCOMPLETE_FILE, read_entries, read_shards, require_whole};
-use gridkv::engine::hash::{KeyHash, ShardId};
-use gridkv::engine::ledger::is_hidden;
-use gridkv::engine::rdb::{RdbEntry, RdbError, RdbFormat, RdbReader, WholeValue};
-use gridkv::engine::store::Store;
+use gridkv_engine::Millis;
+use gridkv_engine::database::Database;
+use gridkv_engine::disk::{DataDirectory, DiskError, INCOMPLETE_FILE, read_entries, read_shards, require_whole};
+use gridkv_engine::hash::{KeyHash, ShardId};
+use gridkv_engine::ledger::is_hidden;
+use gridkv_engine::rdb::{RdbEntry, RdbError, RdbFormat, RdbReader, WholeValue};
+use gridkv_engine::store::Store;
 use gridkv_net::feed::{
     CommandFeed, FeedReply, LibraryCodes, LoadCounts, RdbLoad, has_strings_only, random_seed, read_reply, refuses_all,
 };

@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::{Arg, ArgMatches, Command};
-use gridkv::engine::Millis;
-use gridkv::engine::backend::{FILE_BACKEND, TIERED_BACKEND};
-use gridkv::engine::disk::{self, BackupSummary, DiskError, FUNCTIONS_FILE, FileState, INCOMPLETE_FILE, USERS_FILE};
+use gridkv_engine::Millis;
+use gridkv_engine::backend::{FILE_BACKEND, TIERED_BACKEND};
+use gridkv_engine::disk::{self, BackupSummary, DiskError, FUNCTIONS_FILE, FileState, INCOMPLETE_FILE, USERS_FILE};
 
 use self::old_keys::KeyDecision;
 use self::parts::BackupParts;

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use gridkv::Error;
-use gridkv::trust::TrustError;
+use gridkv_net::trust::TrustError;
 
 /// Why the process ends with an error, with advice.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -17,10 +17,10 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use clap::{Arg, ArgMatches, Command, value_parser};
-use gridkv::engine::disk::{FileRole, create_file, replace_file};
-use gridkv::trust::certificate;
-use gridkv::trust::{ClusterSecret, MAX_SECRET_FILE, SecretStage, TrustError};
+use gridkv_engine::disk::{FileRole, create_file, replace_file};
 use gridkv_net::text;
+use gridkv_net::trust::certificate;
+use gridkv_net::trust::{ClusterSecret, MAX_SECRET_FILE, SecretStage, TrustError};
 
 use crate::refusal::Refusal;
 

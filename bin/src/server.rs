@@ -78,7 +78,7 @@ impl ServerFacts {
 
     /// How many databases a node of GridKV lets its clients select.
     pub(crate) fn database_count(&self) -> usize {
-        self.number("databases").map_or(gridkv::engine::database::Database::COUNT, |count| count as usize)
+        self.number("databases").map_or(gridkv_engine::database::Database::COUNT, |count| count as usize)
     }
 
     /// The databases that may have keys. A node's `INFO` covers only its own part of a cluster.

@@ -9,21 +9,21 @@
 //!
 //! Only the effective value is checked; a value that a higher layer overrides may be invalid. An unknown flag or key in
 //! the file is an error. An unknown variable only causes a line in the log, because other programs set variables too.
+//! But the variable of a setting that was removed is an error.
 
-use std::cmp::Ordering;
 use std::collections::HashMap;
 use std::ffi::OsString;
 use std::path::Path;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, ArgAction, ArgMatches, Command};
-use gridkv::config::table::{ProcessConfig, RETIRED, SETTINGS, Setting, UNSAID_ORIGINS};
+use gridkv::config::table::{ProcessConfig, SETTINGS, Setting, UNSAID_ORIGINS, retired};
 use gridkv::config::{
-    BackupSchedule, DataConfig, Fsync, PipelineOrder, SCRATCH_BACKEND, Secret, SystemMemory, format_size, is_on_disk,
+    BackupSchedule, DataConfig, Fsync, SCRATCH_BACKEND, Secret, SystemMemory, format_size, is_on_disk,
 };
-use gridkv::trust::exposure;
 use gridkv::{ConfigError, DirectorySurvey, EvictionPolicy, StorageKind};
 use gridkv_net::text::password::{self, PasswordFile};
+use gridkv_net::trust::exposure;
 use toml::Value;
 
 use crate::admin;
@@ -183,7 +183,7 @@ fn misunderstood(error: &clap::Error) -> ! {
         }
         if let Some(word) = unknown_flag.filter(|word| tool.get_name() == "backup" && !word.starts_with('-')) {
             // It may be an address with a password, so it is shown only if it could name a backup.
-            let shown = if gridkv::engine::disk::is_backup_name(word) { word } else { "the place" };
+            let shown = if gridkv_engine::disk::is_backup_name(word) { word } else { "the place" };
             eprintln!("error: {shown} needs --to before it");
             eprintln!("hint: write `--to PLACE`; for a backup on the disk of the node, use `gridkv-node admin backup`");
             std::process::exit(2);
@@ -273,7 +273,7 @@ pub(crate) fn command() -> Command {
         }
         command = command.arg(arg);
     }
-    command.args(RETIRED.iter().map(|name| Arg::new(*name).long(name.replace('_', "-")).hide(true)))
+    command
 }
 
 /// The defaults of the process.
@@ -297,11 +297,7 @@ fn from(flags: &ArgMatches, environment: &HashMap<String, OsString>, system: Sys
     };
     let path = path.map(|text| gridkv::config::parse_path("config", &text)).transpose().map_err(gridkv::Error::from)?;
     let file = path.as_deref().map(settings_file::read).transpose()?.unwrap_or_default();
-    let is_given =
-        |name: &str| flags.contains_id(name) || environment.contains_key(&variable_of(name)) || file.contains_key(name);
-    let retired = RETIRED.iter().filter(|name| is_given(name));
-    let mut warnings: Vec<String> =
-        retired.map(|name| format!("{name} has no effect any more: leave it out")).collect();
+    refuse_retired(environment)?;
 
     let mut given: Vec<Given> = Vec::new();
     for setting in SETTINGS {
@@ -317,7 +313,6 @@ fn from(flags: &ArgMatches, environment: &HashMap<String, OsString>, system: Sys
     }
     one_password(&mut given, ["requirepass", "requirepass_file"])?;
     one_password(&mut given, ["sentinel_password", "sentinel_password_file"])?;
-    one_order(&mut given)?;
     let origin = |name: &str| given.iter().find(|given| given.setting.name == name).map(Given::origin);
     let refuse = |error: ConfigError| Refusal {
         message: match origin(error.setting) {
@@ -327,7 +322,7 @@ fn from(flags: &ArgMatches, environment: &HashMap<String, OsString>, system: Sys
         hint: error.hint,
     };
 
-    let mut told = ProcessConfig::default();
+    let (mut told, mut warnings) = (ProcessConfig::default(), Vec::new());
     for given in &given {
         given.setting.set(&mut told, &given.text).map_err(refuse)?;
         warnings.extend(given.setting.doubt(&given.text));
@@ -338,11 +333,6 @@ fn from(flags: &ArgMatches, environment: &HashMap<String, OsString>, system: Sys
             beside.map(|beside| given.setting.set(&mut told, &beside)).transpose().map_err(refuse)?;
             warnings.extend(warning);
         }
-    }
-    if told.node.limits.pipeline_order == PipelineOrder::Off && origin("pipeline_order").is_none() {
-        let cure = "leave it out, or write pipeline_order = \"off\" if you mean that";
-        warnings
-            .push(format!("ordered_pipelines is false, so even a single node gives up the order of pipelines: {cure}"));
     }
     let log_level = logging::check_level(&told.node.log_level).map_err(refuse)?;
     let log_format = told.log_format.parse().map_err(refuse)?;
@@ -423,8 +413,7 @@ fn settle(read: ReadSettings, of_cluster: Option<StorageKind>, is_printed: bool)
         ));
     }
     let unsaid = |name: &str| UNSAID_ORIGINS[usize::from(fitted.contains(&name))].to_owned();
-    let by_other_name = |name: &str| ORDER_NAMES.into_iter().filter(|_| ORDER_NAMES.contains(&name)).find_map(origin);
-    let source = |name: &str| origin(name).or_else(|| by_other_name(name)).unwrap_or_else(|| unsaid(name));
+    let source = |name: &str| origin(name).unwrap_or_else(|| unsaid(name));
     let of_file =
         |name| if name == "requirepass" && told.requirepass_file.is_some() { "requirepass_file" } else { name };
     let shown =
@@ -497,14 +486,17 @@ const OTHER_VARIABLES: [&str; 7] = [
     "GRIDKV_WITH_PASSWORD",
 ];
 
-fn variable_of(name: &str) -> String {
-    format!("GRIDKV_{}", name.to_ascii_uppercase())
+/// Fails if a variable names a setting that was removed: its value would silently stop to count.
+fn refuse_retired(environment: &HashMap<String, OsString>) -> Result<(), Refusal> {
+    let found = environment.keys().filter_map(|name| Some((name, retired(name.strip_prefix("GRIDKV_")?)?)));
+    found.min().map_or(Ok(()), |(name, advice)| {
+        Err(Refusal::new(format!("the environment variable {name} names no setting")).with_hint(advice))
+    })
 }
 
 /// A warning for each variable that looks like a setting but is none.
 fn strays(environment: &HashMap<String, OsString>) -> Vec<String> {
-    let names = || SETTINGS.iter().map(|setting| setting.name).chain(RETIRED.iter().copied());
-    let is_known = |name: &str| OTHER_VARIABLES.contains(&name) || names().any(|known| variable_of(known) == name);
+    let is_known = |name: &str| OTHER_VARIABLES.contains(&name) || SETTINGS.iter().any(|it| it.variable() == name);
     let mut strays: Vec<String> = environment
         .iter()
         .filter(|(name, value)| {
@@ -569,29 +561,6 @@ fn one_password(given: &mut Vec<Given>, [of_word, of_file]: [&str; 2]) -> Result
         return Err(Refusal::new(format!("{of_word} and {of_file} are both given")).with_hint("leave one of them out"));
     }
     let loser = if word > file { of_file } else { of_word };
-    given.retain(|given| given.setting.name != loser);
-    Ok(())
-}
-
-const ORDER_NAMES: [&str; 2] = ["ordered_pipelines", "pipeline_order"];
-
-/// Two names set the order of pipelines. The higher layer wins. In one layer `auto` gives way, and others must agree.
-fn one_order(given: &mut Vec<Given>) -> Result<(), Refusal> {
-    let [switch, order] = ORDER_NAMES.map(|name| {
-        let (found, mut alone) = (given.iter().find(|given| given.setting.name == name)?, ProcessConfig::default());
-        found.setting.set(&mut alone, &found.text).ok()?;
-        Some((found.source, alone.node.limits.pipeline_order))
-    });
-    let (Some(switch), Some(order)) = (switch, order) else { return Ok(()) };
-    let loser = match (switch.0.cmp(&order.0), switch.1, order.1) {
-        (Ordering::Less, ..) | (_, PipelineOrder::Auto, _) => "ordered_pipelines",
-        (Ordering::Greater, ..) | (_, _, PipelineOrder::Auto) => "pipeline_order",
-        (_, one, other) if one == other => return Ok(()),
-        _ => {
-            let refusal = Refusal::new("ordered_pipelines and pipeline_order contradict each other");
-            return Err(refusal.with_hint("leave ordered_pipelines out"));
-        }
-    };
     given.retain(|given| given.setting.name != loser);
     Ok(())
 }
@@ -883,17 +852,6 @@ mod tests {
     }
 
     #[test]
-    fn of_the_two_names_for_the_order_of_pipelines_the_higher_layer_wins() {
-        let chosen = |flags: &[&str], variable| settings(flags, &[variable]).config.limits.pipeline_order;
-        assert_eq!(chosen(&["--ordered-pipelines"], ("GRIDKV_PIPELINE_ORDER", "off")), PipelineOrder::On);
-        assert_eq!(chosen(&["--pipeline-order=auto"], ("GRIDKV_ORDERED_PIPELINES", "no")), PipelineOrder::Auto);
-        let both = settings(&["--ordered-pipelines=no", "--pipeline-order=auto"], &[]);
-        assert_eq!(both.config.limits.pipeline_order, PipelineOrder::Off);
-        let refusal = order(&["--ordered-pipelines", "--pipeline-order=off"], &[]).unwrap_err();
-        assert!(refusal.to_string().contains("contradict"));
-    }
-
-    #[test]
     fn a_value_that_makes_no_sense_is_named_with_its_source() {
         for (key, value) in [
             ("listen", "not an address"),
@@ -937,18 +895,18 @@ mod tests {
     }
 
     #[test]
-    fn a_retired_setting_is_accepted_in_each_layer_with_a_warning() {
-        let file = File::new("retired", "change_log_entries = 8192\n");
-        for (flags, variables) in [
-            (&["--config", file.path()][..], &[][..]),
-            (&["--change-log-entries", "5"], &[]),
-            (&[], &[("GRIDKV_CHANGE_LOG_ENTRIES", "5")]),
-        ] {
-            let warnings = settings(flags, variables).warnings;
-            assert!(
-                matches!(&warnings[..], [one] if one.starts_with("change_log_entries has no effect")),
-                "{warnings:?}"
-            );
+    fn a_retired_setting_is_an_error_that_names_its_upgrade_step() {
+        for name in ["change_log_entries", "ordered_pipelines", "split_commands"] {
+            // `--print-config` of the last release writes such a line.
+            let file = File::new("retired", &format!("{name} = \"no\"  # default\n"));
+            let variable = format!("GRIDKV_{}", name.to_ascii_uppercase());
+            for (refused, named) in
+                [(order(&["--config", file.path()], &[]), name), (order(&[], &[(&variable, "no")]), &variable)]
+            {
+                let refusal = refused.unwrap_err();
+                assert!(refusal.message.contains(named), "{refusal}");
+                assert!(refusal.hint.is_some_and(|hint| hint.contains("\"Removed names\" in CHANGELOG.md")), "{named}");
+            }
         }
     }
 
@@ -1038,8 +996,7 @@ mod tests {
 
     #[test]
     fn the_list_of_the_chart_follows_from_the_table() {
-        let retired = RETIRED.iter().map(|name| name.replace('_', "-"));
-        let flags = SETTINGS.iter().map(Setting::flag).chain(retired).chain(["maxclients", "config"].map(String::from));
+        let flags = SETTINGS.iter().map(Setting::flag).chain(["maxclients", "config"].map(String::from));
         follow("../deploy/chart/settings.txt", |_| flags.clone().map(|flag| flag + "\n").collect());
     }
 

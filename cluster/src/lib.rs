@@ -66,24 +66,3 @@ pub mod replication;
 pub mod spanning;
 mod switch;
 pub mod view;
-
-/// Keeps the paths under which a release has shown counters, through `gridkv::cluster::ClusterView`.
-macro_rules! released_paths {
-    ($($module:ident::$name:ident),*) => {$(
-        #[doc(hidden)]
-        pub mod $module {
-            pub use crate::leaderless::$module::$name;
-        }
-    )*};
-}
-
-released_paths!(
-    coordinator::CoordinatorStats,
-    fill::FillStats,
-    hints::HintStats,
-    purge::PurgeStats,
-    repair::RepairStats,
-    replica::ReplicaStats,
-    shards::ShardStats,
-    sync::SyncStats
-);

@@ -66,10 +66,6 @@ pub use version::{
     HIGHEST_VERSION, LEADERLESS_VERSION, LOG_2_VERSION, LOG_3_VERSION, LOG_4_VERSION, LOG_5_VERSION, LOG_VERSION,
 };
 
-// Deprecated names, which programs of a release may use.
-#[doc(hidden)]
-pub use {MapChange as Change, MapRefusal as Refusal, ShardStep as Step};
-
 /// Most members of a cluster.
 pub const MAX_MEMBERS: usize = 1024;
 /// Most copies of a shard.

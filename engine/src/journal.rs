@@ -47,10 +47,6 @@ pub use crate::journal_waits::{AwaitedEnds, FrameMark};
 use crate::kind::CollectionKind;
 use crate::record::{MAX_KEY_LEN, MAX_VALUE_LEN, Meta, prefetch_behind};
 
-// Deprecated names, which programs of a release may use.
-#[doc(hidden)]
-pub use {JournalChange as Change, JournalFrame as Frame, MalformedChange as Malformed};
-
 /// Bytes of a frame's header.
 pub const FRAME_HEAD: usize = 40;
 /// The first bytes of a frame.

@@ -223,7 +223,6 @@ fn write(page: &mut MetricsPage, view: &NodeView, verdict: &HealthVerdict, gossi
             "1 while this node coordinates no writes because its clock is wrong.",
             view.quarantined.into(),
         ),
-        ("clock_offset_ms", Gauge, "Deprecated: use gridkv_cluster_clock_offset_seconds.", view.clock_offset_ms),
         ("leader", Gauge, "1 if this node believes that it plans the changes of the map.", leads(view).into()),
         ("sequencer", Gauge, "1 if this node is the sequencer.", (view.map.sequencer() == Some(view.me)).into()),
         (

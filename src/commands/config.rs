@@ -15,7 +15,7 @@ use crate::cluster::catalog::CatalogChange;
 use crate::commands::{Answered, Refused, acl, catalog, view};
 use crate::config::SystemMemory;
 use crate::config::settings::{Parameter, RedisWord, SettingChange, Settings, advice, check_tuning};
-use crate::config::table::{SETTINGS, SettingPlace};
+use crate::config::table::{SETTINGS, SettingPlace, retired};
 use crate::cores::CoreRc;
 use crate::cores::gather::each_core;
 
@@ -23,6 +23,7 @@ use crate::cores::gather::each_core;
 pub(crate) fn get(core: &CoreRc, args: &[&[u8]], out: &mut dyn Reply) -> Answered {
     let state = core.state.borrow();
     args[2..].iter().try_for_each(|pattern| glob::check(pattern))?;
+    args[2..].iter().try_for_each(|name| refuse_retired(name))?;
     let found = matching(&args[2..]);
     let exact =
         BTreeMap::from_iter(args[2..].iter().filter_map(|asked| Some((Parameter::find(asked)?.name(), *asked))));
@@ -37,6 +38,12 @@ pub(crate) fn get(core: &CoreRc, args: &[&[u8]], out: &mut dyn Reply) -> Answere
         }
     }
     Ok(())
+}
+
+/// Fails for a setting that was removed. An empty answer would hide that from a tool that watches it.
+pub(super) fn refuse_retired(name: &[u8]) -> Answered {
+    let name = String::from_utf8_lossy(name);
+    retired(&name).map_or(Ok(()), |advice| Err(format!("ERR there is no setting '{name}'; {advice}").into()))
 }
 
 /// The parameters that match one of the patterns, each once, in alphabetical order.
@@ -105,7 +112,7 @@ fn shared_change(core: &CoreRc, changes: &[SettingChange], all: &CatalogChange) 
     let state = core.state.borrow();
     let (mut settings, mut change) = (state.settings.clone(), CatalogChange::default());
     settings.apply(u64::MAX, changes);
-    for place in changes.iter().flat_map(|(place, _)| Parameter::with_same_value(*place)) {
+    for &(place, _) in changes {
         let parameter = Parameter::Changeable(place);
         let (name, value) = (parameter.name().to_owned(), Some(parameter.get(&settings)));
         if is_password(place) {

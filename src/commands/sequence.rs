@@ -34,7 +34,7 @@ pub(super) fn add_to_status(core: &CoreRc, (view, verdict): (&NodeView, &HealthV
 /// That of this node's connections which have made no choice of their own.
 fn order_of_pipelines(core: &CoreRc, map: &Map, has_sequencer: bool) -> &'static str {
     let state = core.state.borrow();
-    match state.settings.config.limits.order() {
+    match state.settings.config.limits.pipeline_order {
         PipelineOrder::Off => "ordered only for each key",
         _ if state.solo || has_sequencer => "ordered",
         PipelineOrder::Auto if !map.has_log() => "ordered only for each key",

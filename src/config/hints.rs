@@ -3,7 +3,7 @@
 //! No guess is better than a wrong one, so only a name that is very near counts.
 
 use super::settings::REDIS_WORDS;
-use super::table::{SETTINGS, Setting};
+use super::table::{SETTINGS, Setting, retired};
 
 const ON_DISK: &str = ": `file` keeps data on disk, in `dir`";
 
@@ -99,11 +99,11 @@ fn covers(known: &str, word: &str) -> bool {
     known == word || known.ends_with('-') && word.starts_with(known)
 }
 
-/// What to do about a parameter of Redis that no setting replaces.
-#[doc(hidden)]
+/// What to do about a parameter of Redis that no setting replaces, or about a setting that was removed.
 pub fn instead_of(word: &str) -> Option<&'static str> {
     let word = word.to_ascii_lowercase().replace('_', "-");
-    UNNEEDED.iter().find(|(names, _)| names.iter().any(|known| covers(known, &word))).map(|(_, advice)| *advice)
+    let unneeded = UNNEEDED.iter().find(|(names, _)| names.iter().any(|known| covers(known, &word)));
+    unneeded.map(|(_, advice)| *advice).or_else(|| retired(&word))
 }
 
 /// Guesses which setting an unknown name means. If it is Redis's name for one, also returns advice.

@@ -254,9 +254,6 @@ pub struct Config {
     pub quic_ports: u16,
     /// The shortest wait before TCP sends a lost packet of a link again; zero leaves the kernel's. Default: 20 ms.
     pub peer_tcp_min_rto: Duration,
-    /// Has no effect.
-    #[deprecated(note = "there is no change log any more; leave the field out")]
-    pub change_log_entries: usize,
 }
 
 /// The filter of the log of a program that runs a node.
@@ -332,9 +329,6 @@ pub struct ClusterConfig {
     /// The address that other nodes use, if it differs from the listening address, as behind NAT. Without it a node on
     /// 0.0.0.0 or `[::]` takes the address of its machine that reaches a seed.
     pub advertise: Option<SocketAddr>,
-    /// Applies unless [`Config::advertise_client`] is set.
-    #[deprecated(note = "set `Config::advertise_client`")]
-    pub advertise_client: Option<SocketAddr>,
     /// Peer addresses (`host:port`) of the cluster to join. Names are resolved until the node is a member. Without
     /// seeds the node founds a cluster, unless its directory remembers one.
     pub seeds: Vec<String>,
@@ -374,13 +368,11 @@ pub struct ClusterConfig {
 }
 
 impl Default for ClusterConfig {
-    #[expect(deprecated, reason = "every field needs a value")]
     fn default() -> ClusterConfig {
         ClusterConfig {
             peer_listen: SocketAddr::from(([127, 0, 0, 1], 7380)),
             has_peer_port: true,
             advertise: None,
-            advertise_client: None,
             seeds: Vec::new(),
             expect_nodes: 0,
             zone: String::new(),
@@ -442,27 +434,11 @@ pub struct RequestLimits {
     /// Whether each request of a connection takes effect only after all earlier ones, whatever its keys.
     /// Default: [`PipelineOrder::Auto`].
     pub pipeline_order: PipelineOrder,
-    /// True means [`PipelineOrder::On`], whatever `pipeline_order` says. Default: no.
-    pub ordered_pipelines: bool,
     /// Whether a request that cannot run as one step is refused, instead of running in parts. It has no effect with
     /// `loose` or in the leaderless mode. Default: yes.
     pub refuse_parts: bool,
-    /// Whether each core of a single node runs its part of `MSET`, `MGET`, `DEL` and their like by itself, so that they
-    /// are not atomic. Default: no.
-    pub split_commands: bool,
     /// Whether a connection stays on the core that has accepted it. Default: no.
     pub pin_connections: bool,
-}
-
-impl RequestLimits {
-    /// What its two fields about the order say together.
-    pub(crate) fn order(&self) -> PipelineOrder {
-        if self.ordered_pipelines { PipelineOrder::On } else { self.pipeline_order }
-    }
-
-    pub(crate) fn set_order(&mut self, order: PipelineOrder) {
-        (self.pipeline_order, self.ordered_pipelines) = (order, order == PipelineOrder::On);
-    }
 }
 
 /// Whether the commands of a Redis client take effect in the order in which it has sent them, whatever their keys.
@@ -478,10 +454,6 @@ pub enum PipelineOrder {
     /// Only the commands for one key do.
     Off,
 }
-
-/// The former name of [`RequestLimits`].
-#[deprecated(note = "use `RequestLimits`")]
-pub type Limits = RequestLimits;
 
 impl Default for RequestLimits {
     fn default() -> RequestLimits {
@@ -503,9 +475,7 @@ impl Default for RequestLimits {
             max_connections: 10_000,
             timeout: Duration::ZERO,
             pipeline_order: PipelineOrder::Auto,
-            ordered_pipelines: false,
             refuse_parts: true,
-            split_commands: false,
             pin_connections: false,
         }
     }
@@ -537,7 +507,6 @@ pub enum ScanScope {
 }
 
 impl Default for Config {
-    #[expect(deprecated, reason = "every field needs a value")]
     fn default() -> Config {
         Config {
             listen: Some(SocketAddr::from(([127, 0, 0, 1], 7379))),
@@ -619,7 +588,6 @@ impl Default for Config {
             transports: TransportRegistry::default(),
             quic_ports: 0,
             peer_tcp_min_rto: Tcp::MIN_RTO,
-            change_log_entries: 8192,
         }
     }
 }
@@ -748,13 +716,8 @@ impl Config {
         self.validate_client_certificates()
     }
 
-    #[expect(deprecated, reason = "the former field still applies")]
-    fn advertised_to_clients(&self) -> Option<SocketAddr> {
-        self.advertise_client.or_else(|| self.cluster.as_ref()?.advertise_client)
-    }
-
     fn validate_client_addresses(&self) -> Result<(), ConfigError> {
-        if let Some(addr) = self.advertised_to_clients().filter(|addr| addr.ip().is_unspecified() || addr.port() == 0) {
+        if let Some(addr) = self.advertise_client.filter(|addr| addr.ip().is_unspecified() || addr.port() == 0) {
             return Err(ConfigError::new("advertise_client", format!("{addr} is not an address to connect to"))
                 .with_hint("give the address and port at which clients reach this node"));
         }
@@ -888,7 +851,6 @@ impl Config {
     /// name `cache`. Every node does this at its start; call it in a program that shows the settings before.
     #[doc(hidden)]
     pub fn complete(&mut self) {
-        self.advertise_client = self.advertised_to_clients();
         self.limits.max_value = self.limits.max_value.min(self.longest_value());
         // Without a memory limit it stays `cache`, which `validate` refuses.
         if self.is_cache() && self.max_memory > 0 {
@@ -1300,22 +1262,6 @@ mod tests {
         assert_eq!(choose("all", false, 3), [None; 3]);
         assert_eq!(choose("1-2", false, 3), [None; 2]);
         assert_eq!(choose("all", true, 2), [None; 2], "a quota of two CPUs on a machine with three");
-    }
-
-    #[test]
-    #[expect(deprecated, reason = "programs of earlier releases set these fields")]
-    fn deprecated_fields_keep_their_meaning() {
-        let [old, new] = [1, 2].map(|port| Some(SocketAddr::from(([192, 0, 2, 1], port))));
-        let cluster = Some(ClusterConfig { advertise_client: old, ..ClusterConfig::default() });
-        let limits = Limits::default();
-        for (given, expected) in [(None, old), (new, new)] {
-            let (cluster, limits) = (cluster.clone(), limits.clone());
-            let mut config =
-                Config { cluster, limits, advertise_client: given, change_log_entries: 1, ..Config::default() };
-            config.validate().unwrap();
-            config.complete();
-            assert_eq!(config.advertise_client, expected);
-        }
     }
 
     #[test]

@@ -32,12 +32,13 @@ pub use super::hints::{instead_of, meant};
 pub(crate) use super::value::SettingValue;
 use super::{ClusterConfig, Config, Fsync, path, units};
 use crate::error::ConfigError;
+pub use crate::migrations::retired_settings::retired;
 
 use SettingPlace::{Node, Process, Running};
 use SettingValue::{
-    Address, Choice, Cores, Count, Events, FsyncWhen, IoDriver, Millis, Names, Nodes, Order, OrderSwitch, OtherAddress,
-    Password, Path, Peers, Permissions, Policy, Port, Replicating, Scope, Seconds, Seed, Serving, Shards, Size,
-    SocketPath, Text, Threshold, Time, TlsUse, Version, YesNo,
+    Address, Choice, Cores, Count, Events, FsyncWhen, IoDriver, Millis, Names, Nodes, Order, OtherAddress, Password,
+    Path, Peers, Permissions, Policy, Port, Replicating, Scope, Seconds, Seed, Serving, Shards, Size, SocketPath, Text,
+    Threshold, Time, TlsUse, Version, YesNo,
 };
 
 /// The configuration of a program that runs one node. The program completes `node` from the other fields: cluster,
@@ -121,9 +122,8 @@ const OBSERVE: &str = "Log and slow log";
 #[doc(hidden)]
 pub const UNSAID_ORIGINS: [&str; 2] = ["default", "control group"];
 
-/// Settings of earlier releases that have no effect any more. A program accepts them, with a warning.
 #[doc(hidden)]
-pub static RETIRED: &[&str] = &["change_log_entries"];
+pub static RETIRED: &[&str] = &[];
 
 /// All settings, in the order of `--help`, `--print-config` and the documentation.
 pub static SETTINGS: &[Setting] = &[
@@ -350,16 +350,9 @@ pub static SETTINGS: &[Setting] = &[
                [CONSISTENCY](CONSISTENCY.md#scans).",
     },
     Setting {
-        name: "ordered_pipelines",
-        group: DATA,
-        at: Running("ordered-pipelines", |c| OrderSwitch(&mut c.limits)),
-        help: "Another way to set `pipeline_order`: `yes` is `on`, and `no` is `off`",
-        more: "",
-    },
-    Setting {
         name: "pipeline_order",
         group: DATA,
-        at: Running("pipeline-order", |c| Order(&mut c.limits)),
+        at: Running("pipeline-order", |c| Order(&mut c.limits.pipeline_order)),
         help: "Whether the commands of a pipeline take effect in their order, even if their keys differ",
         more: "`auto` is `on`, except in a leaderless cluster. `CLIENT ORDERED` chooses for one connection. See \
                [CONSISTENCY](CONSISTENCY.md#the-order-of-a-pipeline).",
@@ -371,13 +364,6 @@ pub static SETTINGS: &[Setting] = &[
         help: "Refuse a request that cannot be atomic; with `no` it runs in parts",
         more: "It has no effect with `loose` or `leaderless`. See \
                [TRANSACTIONS](TRANSACTIONS.md#transactions-in-parts).",
-    },
-    Setting {
-        name: "split_commands",
-        group: DATA,
-        at: Running("split-commands", |c| YesNo(&mut c.limits.split_commands)),
-        help: "On a single node, let each core run its part of MSET, MGET or DEL by itself, which is not atomic",
-        more: "See [TRANSACTIONS](TRANSACTIONS.md#on-one-node).",
     },
     Setting {
         name: "pin_connections",
@@ -989,7 +975,7 @@ impl Setting {
             TlsUse(_) => "off|optional|required",
             Version(_) => "VERSION",
             Choice(_) | Order(_) => "auto|on|off",
-            OrderSwitch(_) | YesNo(_) => "yes|no",
+            YesNo(_) => "yes|no",
         }
     }
 
@@ -1000,7 +986,7 @@ impl Setting {
 
     /// Whether the flag may stand without a value, which then is `yes`.
     pub fn is_switch(&self) -> bool {
-        matches!(self.value(&mut ProcessConfig::default()), OrderSwitch(_) | YesNo(_))
+        matches!(self.value(&mut ProcessConfig::default()), YesNo(_))
     }
 
     /// Whether a file may give it as `true` or `false`.

@@ -13,15 +13,15 @@ use gridkv_net::text::{bare, is_blank};
 
 use super::units::{digits, format_size, parse_size, parse_time};
 use super::{
-    Config, CoreSet, Fsync, Io, LinkProtection, PipelineOrder, ReplicationMode, RequestLimits, ScanScope, Secret,
-    ServerMode, TlsMode, parse_path,
+    Config, CoreSet, Fsync, Io, LinkProtection, PipelineOrder, ReplicationMode, ScanScope, Secret, ServerMode, TlsMode,
+    parse_path,
 };
 use crate::error::ConfigError;
 
 use SettingValue::{
-    Address, Choice, Cores, Count, Events, FsyncWhen, IoDriver, Millis, Names, Nodes, Order, OrderSwitch, OtherAddress,
-    Password, Path, Peers, Permissions, Policy, Port, Replicating, Scope, Seconds, Seed, Serving, Shards, Size,
-    SocketPath, Text, Threshold, Time, TlsUse, Version, YesNo,
+    Address, Choice, Cores, Count, Events, FsyncWhen, IoDriver, Millis, Names, Nodes, Order, OtherAddress, Password,
+    Path, Peers, Permissions, Policy, Port, Replicating, Scope, Seconds, Seed, Serving, Shards, Size, SocketPath, Text,
+    Threshold, Time, TlsUse, Version, YesNo,
 };
 
 /// A reference to a field. The variant says how people write the value, and how Redis does if that differs.
@@ -57,9 +57,7 @@ pub(crate) enum SettingValue<'a> {
     /// Of a file, in octal: `770`.
     Permissions(&'a mut u32),
     /// `auto`, `on`, `off`.
-    Order(&'a mut RequestLimits),
-    /// The same as `yes` or `no`. It has no value for `auto`, which `CONFIG GET` shows as `no`.
-    OrderSwitch(&'a mut RequestLimits),
+    Order(&'a mut PipelineOrder),
     /// An eviction policy, by its Redis name.
     Policy(&'a mut EvictionPolicy),
     /// The number of a port.
@@ -124,10 +122,8 @@ impl SettingValue<'_> {
             Err(ConfigError::new(name, format!("{text:?} is none of the choices"))
                 .with_hint(format!("write {choices}")))
         };
-        let may_be_empty = matches!(
-            self,
-            Events(_) | Names(_) | Nodes(_) | OrderSwitch(_) | Password(_) | SocketPath(_) | Text(_) | YesNo(_)
-        );
+        let may_be_empty =
+            matches!(self, Events(_) | Names(_) | Nodes(_) | Password(_) | SocketPath(_) | Text(_) | YesNo(_));
         if text.is_empty() && !may_be_empty {
             let hint = "give a value, or leave the setting out; a variable that is not set is empty in a script";
             return Err(ConfigError::new(name, "the value is empty").with_hint(hint));
@@ -209,17 +205,13 @@ impl SettingValue<'_> {
                     _ => return none_of("`auto` or `standalone`"),
                 };
             }
-            Order(place) => place.set_order(match word.as_str() {
-                "auto" => PipelineOrder::Auto,
-                "on" => PipelineOrder::On,
-                "off" => PipelineOrder::Off,
-                _ => return none_of("`auto`, `on` or `off`"),
-            }),
-            OrderSwitch(place) if text.is_empty() => place.set_order(PipelineOrder::Auto),
-            OrderSwitch(place) => {
-                let mut is_on = false;
-                YesNo(&mut is_on).read(name, written)?;
-                place.set_order(if is_on { PipelineOrder::On } else { PipelineOrder::Off });
+            Order(place) => {
+                *place = match word.as_str() {
+                    "auto" => PipelineOrder::Auto,
+                    "on" => PipelineOrder::On,
+                    "off" => PipelineOrder::Off,
+                    _ => return none_of("`auto`, `on` or `off`"),
+                }
             }
             Scope(place) => {
                 *place = match word.as_str() {
@@ -293,9 +285,7 @@ impl SettingValue<'_> {
             }),
             IoDriver(place) => Some(place.to_string()),
             Names(place) | Nodes(place) => (!place.is_empty()).then(|| place.join(",")),
-            Order(place) => Some(format!("{:?}", place.order()).to_ascii_lowercase()),
-            OrderSwitch(place) if place.order() == PipelineOrder::Auto => None,
-            OrderSwitch(place) => YesNo(&mut (place.order() == PipelineOrder::On)).write(),
+            Order(place) => Some(format!("{place:?}").to_ascii_lowercase()),
             OtherAddress(place) => place.map(|address| address.to_string()),
             Password(_) => None,
             Path(place) | SocketPath(place) => place.as_ref().map(|path| path.display().to_string()),
@@ -323,7 +313,6 @@ impl SettingValue<'_> {
         match self {
             // Rounded up, as are seconds, because 0 has another meaning.
             Millis(place) => place.as_micros().div_ceil(1000).to_string(),
-            OrderSwitch(place) => YesNo(&mut (place.order() == PipelineOrder::On)).write_for_redis(),
             Password(place) => place.as_ref().map_or("", |_| HIDDEN).to_owned(),
             Seconds(place) => place.as_millis().div_ceil(1000).to_string(),
             Size(place) => place.get().to_string(),

@@ -191,7 +191,7 @@ impl Core {
         state.attend_heat();
         state.metrics.count_in_place();
         let mut metrics = state.metrics.clone();
-        metrics.set_store(state.store.stats());
+        metrics.store = state.store.stats();
         metrics.further_databases = state.store.all_counts().into_iter().skip(metrics.store.databases.len()).collect();
         metrics.hot_keys = state.hot_keys();
         let may_post = self.topology.read_cache.as_ref().is_some_and(|cache| cache.has_lanes());

@@ -176,7 +176,7 @@ impl Builder {
     /// Whether the calls of a [pipeline](GridKv::pipeline), and the commands of a Redis client, take effect in their
     /// order whatever their keys. They do unless you set [`PipelineOrder::Off`], or the cluster is leaderless.
     pub fn pipeline_order(mut self, order: PipelineOrder) -> Builder {
-        self.config.limits.set_order(order);
+        self.config.limits.pipeline_order = order;
         self
     }
 

@@ -85,11 +85,10 @@ impl<'k> NamedKeys<'k> {
 /// Whether the settings ask for commands like `MSET` in parts. `None` if the cluster has no transactions over several
 /// shards: then they go in parts unless the node refuses that.
 fn asks_for_parts(topology: &Topology) -> Option<bool> {
-    match topology.flushes.is_shared() {
-        false => Some(topology.owners.splits_commands()),
-        true if topology.owners.together.is_loose() => Some(true),
-        true => topology.owners.spans().then_some(false),
+    if topology.owners.together.is_loose() {
+        return Some(true);
     }
+    (!topology.flushes.is_shared() || topology.owners.spans()).then_some(false)
 }
 
 /// The replies of a run, in the order of its requests.
@@ -119,7 +118,7 @@ impl GridKv {
     /// [`GridKv::set_many`].
     ///
     /// It has the limits of a transaction; [`GridKv::get_many_in_parts`] takes any number of keys. It works in parts,
-    /// too, where `MGET` does: in a leaderless cluster, with the rule `loose`, and with `split_commands`.
+    /// too, where `MGET` does: in a leaderless cluster, and with the rule `loose`.
     ///
     /// # Errors
     /// For the whole call, those of [`GridKv::get`], [`Error::Reply`] beyond the limits, and [`Error::CrossShard`]

@@ -22,12 +22,12 @@ use std::time::{Duration, Instant};
 use gridkv_engine::command::{self, CommandId};
 
 /// Average number of calls from one sample to the next, after many calls of a command.
-pub const MEAN_INTERVAL: u64 = 512;
+pub(super) const MEAN_INTERVAL: u64 = 512;
 /// At most one in this many of all calls so far may pass without a sample.
 const SHARE: u64 = 8;
 /// Number of time classes: the first goes up to a microsecond, each further one to twice as much, the last has the
 /// rest.
-pub const TIME_CLASSES: usize = 26;
+pub(super) const TIME_CLASSES: usize = 26;
 
 /// One command's counters on one core.
 #[derive(Clone, Debug)]

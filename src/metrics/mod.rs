@@ -42,8 +42,6 @@ use hdrhistogram::Histogram;
 pub(crate) use commands::{CallTime, Watch, is_refusal};
 pub use commands::{Called, Times};
 use commands::{Commands, place};
-#[doc(hidden)]
-pub use commands::{MEAN_INTERVAL, TIME_CLASSES};
 use error_codes::{ErrorCodes, LONGEST_CODE};
 pub use gridkv_engine::hot::HotKey;
 pub use posts::ShutReason;
@@ -210,9 +208,6 @@ pub struct CoreMetrics {
     /// The hot keys, the hottest first; filled in when a copy is made. They are users' data, so neither the metrics
     /// page nor `serde` shows them.
     pub hot_keys: Vec<HotKey>,
-    /// Entries evicted to make room.
-    #[deprecated(note = "use `store.evicted`")]
-    pub evicted: u64,
 }
 
 impl CoreMetrics {
@@ -224,35 +219,30 @@ impl CoreMetrics {
     /// Counts `count` calls of `spec`. Returns whether the last of them should be timed as a sample, with
     /// `Watch::sample`.
     #[inline]
-    #[doc(hidden)]
-    pub fn record_command(&mut self, spec: &Spec, count: u64) -> bool {
+    pub(crate) fn record_command(&mut self, spec: &Spec, count: u64) -> bool {
         self.commands.count(place(spec.id), count)
     }
 
     /// Counts `count` reads that were not commands of a client; otherwise as [`CoreMetrics::record_command`].
     #[inline]
-    #[doc(hidden)]
-    pub fn record_gets(&mut self, count: u64) -> bool {
+    pub(crate) fn record_gets(&mut self, count: u64) -> bool {
         self.commands.count(place(CommandId::GET), count)
     }
 
     /// Uncounts a read that was begun and has to wait: it is counted again when it runs.
-    #[doc(hidden)]
-    pub fn take_back_get(&mut self) {
+    pub(crate) fn take_back_get(&mut self) {
         self.commands.take_back(place(CommandId::GET));
     }
 
     /// Counts `count` writes that were not commands of a client; otherwise as [`CoreMetrics::record_command`].
     #[inline]
-    #[doc(hidden)]
-    pub fn record_sets(&mut self, count: u64) -> bool {
+    pub(crate) fn record_sets(&mut self, count: u64) -> bool {
         self.commands.count(place(CommandId::SET), count)
     }
 
     /// Counts `count` deletes that were not commands of a client; otherwise as [`CoreMetrics::record_command`].
     #[inline]
-    #[doc(hidden)]
-    pub fn record_deletes(&mut self, count: u64) -> bool {
+    pub(crate) fn record_deletes(&mut self, count: u64) -> bool {
         self.commands.count(place(CommandId::DEL), count)
     }
 
@@ -284,14 +274,12 @@ impl CoreMetrics {
     }
 
     /// Counts a request that was refused before it ran. [`CoreMetrics::record_error`] counts its error text.
-    #[doc(hidden)]
-    pub fn record_rejected(&mut self, id: CommandId) {
+    pub(crate) fn record_rejected(&mut self, id: CommandId) {
         self.commands.reject(place(id));
     }
 
     /// Counts a failed call, which was already counted as a call. [`CoreMetrics::record_error`] counts its error text.
-    #[doc(hidden)]
-    pub fn record_failed(&mut self, id: CommandId) {
+    pub(crate) fn record_failed(&mut self, id: CommandId) {
         self.commands.fail(place(id));
     }
 
@@ -299,8 +287,7 @@ impl CoreMetrics {
     /// counts as rejected and no longer as a call; otherwise it has failed. Returns whether it is still a call.
     /// [`CoreMetrics::record_error`] counts the text itself.
     #[cold]
-    #[doc(hidden)]
-    pub fn record_end(&mut self, id: CommandId, text: &[u8]) -> bool {
+    pub(crate) fn record_end(&mut self, id: CommandId, text: &[u8]) -> bool {
         let ran = !is_refusal(text);
         if ran {
             self.commands.fail(place(id));
@@ -313,8 +300,7 @@ impl CoreMetrics {
 
     /// Counts an error reply to a client; `text` begins with its prefix.
     #[cold]
-    #[doc(hidden)]
-    pub fn record_error(&mut self, text: &[u8]) {
+    pub(crate) fn record_error(&mut self, text: &[u8]) {
         self.record_errors(text, 1);
     }
 
@@ -335,8 +321,7 @@ impl CoreMetrics {
 
     /// Records that `count` requests of clients were answered, each `elapsed` after it was read.
     #[inline]
-    #[doc(hidden)]
-    pub fn record_latency(&mut self, elapsed: Duration, count: u64) {
+    pub(crate) fn record_latency(&mut self, elapsed: Duration, count: u64) {
         let ns = (elapsed.as_nanos() as u64).max(1);
         self.latency_sum_ns = self.latency_sum_ns.saturating_add(ns.saturating_mul(count));
         self.latency.0.saturating_record_n(ns, count);
@@ -344,8 +329,7 @@ impl CoreMetrics {
 
     /// Records the end of a turn: whether it had work, the batches sent, and the siblings woken.
     #[inline]
-    #[doc(hidden)]
-    pub fn record_turn(&mut self, busy: bool, batches: u32, wakes: u32) {
+    pub(crate) fn record_turn(&mut self, busy: bool, batches: u32, wakes: u32) {
         if busy {
             self.busy_turns += 1;
             self.batches += u64::from(batches);
@@ -366,23 +350,20 @@ impl CoreMetrics {
 
     /// Counts a batch of `count` replies from a sibling.
     #[inline]
-    #[doc(hidden)]
-    pub fn record_replies(&mut self, _from: CoreId, count: usize) {
+    pub(crate) fn record_replies(&mut self, _from: CoreId, count: usize) {
         self.hops += count as u64;
     }
 
     /// Counts a batch of `count` requests from a sibling.
     #[inline]
-    #[doc(hidden)]
-    pub fn record_served(&mut self, count: usize) {
+    pub(crate) fn record_served(&mut self, count: usize) {
         self.hops_served += count as u64;
         self.batch_sizes.record(count as u64);
     }
 
     /// Counts a batch of `count` requests from a foreign thread.
     #[inline]
-    #[doc(hidden)]
-    pub fn record_foreign(&mut self, count: usize) {
+    pub(crate) fn record_foreign(&mut self, count: usize) {
         self.foreign += count as u64;
     }
 
@@ -431,8 +412,7 @@ impl CoreMetrics {
     }
 
     /// Resets every counter to zero. States (connections, depths, data) stay.
-    #[doc(hidden)]
-    pub fn reset(&mut self) {
+    pub(crate) fn reset(&mut self) {
         let CoreMetrics { connections, inbox_depth, lane_depth, output_bytes, max_memory, store, .. } = *self;
         *self =
             CoreMetrics { connections, inbox_depth, lane_depth, output_bytes, max_memory, store, ..CoreMetrics::new() };
@@ -462,7 +442,6 @@ impl CoreMetrics {
             sum.keys += part.keys;
             sum.expiring += part.expiring;
         }
-        self.set_store(self.store);
         self.hot_keys.extend_from_slice(&other.hot_keys);
         HotKey::rank(&mut self.hot_keys);
     }
@@ -470,11 +449,6 @@ impl CoreMetrics {
     /// How many keys the databases have, from 0 on. Unlike `store.databases`, it goes beyond 15 if those have keys.
     pub fn keys_by_database(&self) -> impl Iterator<Item = &KeyCount> {
         self.store.databases.iter().chain(&self.further_databases)
-    }
-
-    #[expect(deprecated, reason = "the deprecated field follows the one that replaces it")]
-    pub(crate) fn set_store(&mut self, store: StoreStats) {
-        (self.store, self.evicted) = (store, store.evicted);
     }
 }
 
@@ -536,8 +510,7 @@ const SIZE_CLASSES: usize = 16;
 impl Sizes {
     /// Records a batch of `size` requests; an empty one counts like size 1.
     #[inline]
-    #[doc(hidden)]
-    pub fn record(&mut self, size: u64) {
+    pub(crate) fn record(&mut self, size: u64) {
         let class = (u64::BITS - size.saturating_sub(1).leading_zeros()) as usize;
         self.classes[class.min(SIZE_CLASSES - 1)] += 1;
         self.sum += size;
@@ -728,8 +701,6 @@ pub(crate) fn page(node: &NodeMetrics) -> MetricsPage {
         let shut = cores.iter().filter(|core| core.shut_for == Some(reason)).count();
         page.sample("gridkv_shut_cores", &[("reason", reason.name())], shut);
     }
-    let help = "Deprecated, always 0: there are no change logs.";
-    page.both("change_log_entries", "gauge", help, cores, &total, |page, name, labels, _| page.sample(name, labels, 0));
     let help = "The longest turn of the event loop since the start or CONFIG RESETSTAT.";
     page.both("longest_turn_seconds", "gauge", help, cores, &total, |page, name, labels, metrics| {
         page.sample(name, labels, metrics.longest_turn.as_secs_f64());
@@ -775,15 +746,11 @@ pub(crate) fn page(node: &NodeMetrics) -> MetricsPage {
         page.histogram(name, labels, buckets, metrics.latency().len(), metrics.latency_sum_ns as f64 / 1e9);
     });
     let help = "Quantiles of the time of all requests since the start, accurate to 1 %.";
-    for (name, kind, help) in [
-        ("gridkv_request_latency_seconds", "summary", help),
-        ("gridkv_request_duration_quantile_seconds", "gauge", "Deprecated: use gridkv_request_latency_seconds."),
-    ] {
-        page.family(name, kind, help);
-        for quantile in QUANTILES {
-            let ns = total.latency.0.value_at_quantile(quantile);
-            page.sample(name, &[("quantile", &quantile.to_string())], ns as f64 / 1e9);
-        }
+    let name = "gridkv_request_latency_seconds";
+    page.family(name, "summary", help);
+    for quantile in QUANTILES {
+        let ns = total.latency.0.value_at_quantile(quantile);
+        page.sample(name, &[("quantile", &quantile.to_string())], ns as f64 / 1e9);
     }
     page
 }

@@ -226,7 +226,6 @@ pub(crate) fn start_once(
     let signals: Vec<_> = inboxes.iter().map(|inbox| inbox.signal.clone()).collect();
     let mut topology = Topology::new(keyspace, inboxes.into_boxed_slice(), member.is_some());
     topology.owners.together = together;
-    topology.owners.set_splits(config.limits.split_commands);
     let clock = topology.clock.clone();
     let sequences = SequenceLanes::build(&signals, move || clock.now_ms());
     let read_cache = read_cache.unwrap_or_else(|| read_cache::default_bytes(config.max_memory));

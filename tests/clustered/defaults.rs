@@ -112,7 +112,7 @@ fn a_member_gets_the_guarantees_that_its_flags_ask_for_from_its_whole_cluster() 
     let (one, two) = (Machine::new(), Machine::new());
     let first = one.start(None, &[]);
     let mut client = first.connect();
-    check(&mut client, "CONFIG SET refuse-parts no ordered-pipelines no maxmemory-policy allkeys-lru => OK");
+    check(&mut client, "CONFIG SET refuse-parts no pipeline-order off maxmemory-policy allkeys-lru => OK");
     let flags = ["--refuse-parts=yes", "--pipeline-order=on", "--maxmemory-policy=noeviction"];
     let second = two.start(Some(&one), &flags);
     let values = |node| ["refuse-parts", "pipeline-order", "maxmemory-policy"].map(|name| setting(node, name));

@@ -44,7 +44,7 @@ fn the_reader_notices_an_unordered_pipeline() {
 #[test]
 fn a_single_node_keeps_the_order_with_core_ports_or_commands_in_parts() {
     let ports = free_ports(4).to_string();
-    for flags in [&["--core-ports", &ports][..], &["--split-commands"], &["--together", "loose"]] {
+    for flags in [&["--core-ports", &ports][..], &["--together", "loose"]] {
         let node = Node::start(&[&["--cores", "4", "--oversubscribe"], flags].concat());
         assert_eq!(overtaking(node.connect(), node.connect()), None, "{flags:?}");
     }
@@ -52,7 +52,7 @@ fn a_single_node_keeps_the_order_with_core_ports_or_commands_in_parts() {
 
 #[test]
 fn a_cluster_keeps_its_sequencer_with_the_hot_key_cache_core_ports_and_commands_in_parts() {
-    let flags = ["--hot-key-cache", "1mb", "--split-commands", "--together", "loose"];
+    let flags = ["--hot-key-cache", "1mb", "--together", "loose"];
     let with_ports = |_, member: &Member| member.with(&["--core-ports", &free_ports(2).to_string()]);
     let cluster = Cluster::plan_restartable(3, &flags).each_member(with_ports).start();
     cluster.until_whole();

@@ -32,7 +32,6 @@ fn a_new_cluster_has_the_sequence_unless_its_first_node_refuses_or_has_one_copy(
         &["--replicas", "5"],
         &["--core-ports", &ports],
         &["--together", "loose"],
-        &["--split-commands"],
         &["--hot-key-cache", "1mb"],
     ] {
         assert!(has_it(flags), "{flags:?}");

@@ -630,7 +630,7 @@ fn keys_of_a_core_are_read_in_place_in_groups() {
 
 #[test]
 fn an_embedder_brings_its_own_backend() {
-    use gridkv::engine::backend::Registry;
+    use gridkv_engine::backend::Registry;
     // Stands for any backend that an application adds under its own name.
     let db = GridKv::builder()
         .cores("2")
@@ -647,29 +647,6 @@ fn an_embedder_brings_its_own_backend() {
     blocking.close().unwrap();
     let refused = GridKv::builder().backend("abacus").start();
     assert!(matches!(refused, Err(Error::Config(_))));
-}
-
-#[test]
-#[expect(deprecated, reason = "programs of a release use this module")]
-fn a_program_serves_the_pages_on_its_own_socket() {
-    use gridkv::http::{Content, Parsed, parse, respond};
-
-    for (path, ready, status, end) in [
-        ("/metrics", true, "200", "up 1\n"),
-        ("/healthz", false, "200", "ok\n"),
-        ("/readyz", true, "200", "ready\n"),
-        ("/readyz", false, "503", "\n"),
-        ("/safe-to-restart", true, "404", "\n"),
-    ] {
-        let input = format!("GET {path} HTTP/1.1\r\n\r\n");
-        assert_eq!(parse(&input.as_bytes()[..input.len() - 1]), Parsed::Incomplete);
-        let Parsed::Request(request) = parse(input.as_bytes()) else { panic!("{path} is a whole request") };
-        assert_eq!((request.consumed, request.keep_alive), (input.len(), true));
-        let mut out = Vec::new();
-        respond(&request, Content { metrics: "up 1\n", ready }, &mut out);
-        let reply = String::from_utf8(out).unwrap();
-        assert!(reply.starts_with(&format!("HTTP/1.1 {status}")) && reply.ends_with(end), "{reply}");
-    }
 }
 
 /// The callers share one exchange with the core, and each writes the rest of its own reply.

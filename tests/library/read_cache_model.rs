@@ -4,8 +4,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use gridkv::engine::changes::{ChangeStamp, ChangeTable, ChangeTracker, SharedWord};
-use gridkv::engine::hash::KeyHash;
+use gridkv_engine::changes::{ChangeStamp, ChangeTable, ChangeTracker, SharedWord};
+use gridkv_engine::hash::KeyHash;
 use loom::sync::Mutex;
 use loom::sync::atomic::{AtomicU32, AtomicU64};
 use loom::thread;

@@ -404,9 +404,7 @@ fn a_name_stands_for_one_type() {
         let product = files(&root().join(folder))
             .into_iter()
             .filter(|path| path.extension().is_some_and(|extension| extension == "rs"))
-            .filter(|path| !["tests.rs", "testing.rs", "world.rs"].iter().any(|name| path.ends_with(name)))
-            // A release has fixed the names of this deprecated module.
-            .filter(|path| path != Path::new("src/http.rs"));
+            .filter(|path| !["tests.rs", "testing.rs", "world.rs"].iter().any(|name| path.ends_with(name)));
         for path in product {
             let text = read(&root().join(&path));
             let code = text.split("mod tests {").next().expect("a split has a first part");

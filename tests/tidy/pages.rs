@@ -12,7 +12,7 @@ use crate::code::root;
 /// Folders that are never read.
 const NOT_OURS: [&str; 7] = ["target", "node_modules", ".git", ".venv", "corpus", "artifacts", "__pycache__"];
 /// Pages that may name a release by its commit.
-const NAME_RELEASES: [&str; 2] = ["CHANGELOG.md", "docs/COMPATIBILITY.md"];
+const NAME_RELEASES: [&str; 1] = ["docs/COMPATIBILITY.md"];
 const MONTHS: &str = "January February March April May June July August September October November December";
 
 /// All text files below a folder, as their path from the root and their text.

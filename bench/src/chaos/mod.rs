@@ -7,7 +7,6 @@
 //! | [`disks`] | what happens to the directory of a killed node |
 //! | [`pressure`], [`findings`] | full disks and memory, busy cores, broken links, slow nodes; what they find meanwhile |
 //! | [`schedule`] | in which order, to how many nodes, and how long |
-//! | [`deprecated`] | which schedule a deprecated command line means |
 //! | [`course`] | which nodes are affected; what is asked and watched meanwhile |
 //! | [`promises`], [`verdict`] | the promises, and whether they were kept |
 //! | [`clients`], [`habits`], [`observations`] | the load, and its observations |
@@ -32,7 +31,6 @@ mod contention;
 mod copies;
 mod counter;
 mod course;
-mod deprecated;
 mod disks;
 mod entries;
 mod fault;
@@ -62,7 +60,6 @@ use serde_json::json;
 
 use self::clients::ClientArgs;
 use self::course::{ChaosRecord, Incident};
-use self::deprecated::{DeprecatedChaosArgs, FaultWord};
 use self::entries::LastingEntries;
 use self::fault::{ChaosFault, Damage};
 use self::outages::Outages;
@@ -70,6 +67,7 @@ use self::pressure::full_disk::OwnDisks;
 use self::pressure::half_alive::zone_of;
 use self::promises::{AskedLoad, Quantiles};
 use self::scene::Scene;
+use self::schedule::ScheduledFault;
 use self::verdict::Verdict;
 use crate::figures::failure::RunFailure;
 use crate::figures::units;
@@ -89,9 +87,9 @@ const WHOLE: Duration = Duration::from_secs(180);
 pub(crate) struct ChaosArgs {
     /// Faults to cause, in this order, such as kill:3 or pause/2
     #[arg(required = true, value_name = "FAULT", long_help = schedule::help())]
-    faults: Vec<FaultWord>,
+    faults: Vec<ScheduledFault>,
     /// Number of nodes at the start
-    #[arg(long, default_value = "5", default_value_ifs = deprecated::three_nodes(), value_parser = count, value_name = "COUNT")]
+    #[arg(long, default_value = "5", value_parser = count, value_name = "COUNT")]
     nodes: usize,
     /// Cores of the nodes in turn, such as 20 or 1,6,20; they share all CPUs [default: one each, on one CPU]
     #[arg(long, value_delimiter = ',', value_parser = count, value_name = "LIST")]
@@ -159,12 +157,9 @@ pub(crate) struct ChaosArgs {
     /// Print the result as JSON
     #[arg(long)]
     json: bool,
-    #[command(flatten)]
-    deprecated: DeprecatedChaosArgs,
 }
 
-pub(crate) fn run(mut args: ChaosArgs) -> Result<(), RunFailure> {
-    let faults = deprecated::schedule(&mut args)?;
+pub(crate) fn run(args: ChaosArgs) -> Result<(), RunFailure> {
     if args.hot_key_cache {
         hot_keys::check_args(&args)?;
     }
@@ -172,10 +167,10 @@ pub(crate) fn run(mut args: ChaosArgs) -> Result<(), RunFailure> {
         return Err(RunFailure::Usage("--read-leases needs --replication log".into()));
     }
     let mut random = seeded(args.load.seed, u64::MAX);
-    let mut planned = schedule::plan(&faults, args.nodes, args.replicas, args.lasts, args.shuffle, &mut random)?;
+    let mut planned = schedule::plan(&args.faults, args.nodes, args.replicas, args.lasts, args.shuffle, &mut random)?;
     planned.iter_mut().for_each(|planned| planned.stay_dead(args.dead_for));
     planned.iter().try_for_each(|planned| planned.fault.check_storage(args.fsync.as_deref()))?;
-    let count = args.nodes + schedule::joins(&faults);
+    let count = args.nodes + schedule::joins(&args.faults);
     let impairment = Impairment { round_trip: args.round_trip, loss: args.loss };
     let has = |fault| planned.iter().any(|planned| planned.fault == fault);
     let is_relayed = impairment != Impairment::default() || has(ChaosFault::BrokenLink) || has(ChaosFault::SlowNetwork);

@@ -11,14 +11,14 @@
 //!   block     each record behind its length as a varint; or a part of one long record; or the contents, as JSON
 //! ```
 //!
-//! A [record](gridkv::engine::rdb::KeyRecords) is one key. The contents list the pieces of a backup, each with the
+//! A [record](gridkv_engine::rdb::KeyRecords) is one key. The contents list the pieces of a backup, each with the
 //! records that do not belong to it. Whoever names a piece has its checksum. Checksums of pieces and fingerprints are
 //! XXH3 with a seed that no client of the cluster knows.
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use gridkv::engine::Millis;
-use gridkv::engine::coding::{take_u32, take_varint};
+use gridkv_engine::Millis;
+use gridkv_engine::coding::{take_u32, take_varint};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};

@@ -15,8 +15,8 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
-use gridkv::engine::capture::CaptureItem;
-use gridkv::engine::coding::push_varint;
+use gridkv_engine::capture::CaptureItem;
+use gridkv_engine::coding::push_varint;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::format::{

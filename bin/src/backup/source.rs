@@ -5,7 +5,7 @@
 use std::io::BufReader;
 use std::time::Duration;
 
-use gridkv::engine::Millis;
+use gridkv_engine::Millis;
 use gridkv_net::feed::{FeedReply, read_reply};
 use serde::Deserialize;
 

@@ -7,7 +7,7 @@
 use std::io::{self, Cursor, Read};
 use std::sync::Arc;
 
-use gridkv::engine::rdb::{KeyRecords, RdbEntry, RdbError};
+use gridkv_engine::rdb::{KeyRecords, RdbEntry, RdbError};
 use gridkv_net::feed::random_seed;
 use gridkv_net::request::packed::fields;
 
@@ -68,7 +68,8 @@ impl StoredBackup {
             let command = |bytes| owned_fields(bytes).filter(|words| words.len() > 2);
             Some((rules, fields(commands)?.into_iter().map(command).collect::<Option<_>>()?, owned_fields(libraries)?))
         };
-        let (rules, commands, libraries) = catalog().ok_or_else(|| faulty(ObjectFault::Damaged))?;
+        let (rules, mut commands, libraries) = catalog().ok_or_else(|| faulty(ObjectFault::Damaged))?;
+        gridkv::convert_stored_commands(&mut commands);
         Ok(StoredBackup { place, _lease, name, manifest, pieces: contents.pieces, rules, commands, libraries })
     }
 

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use gridkv::StoredCluster;
-use gridkv::engine::Millis;
-use gridkv::engine::disk::{self, DataDirectory, DiskError};
+use gridkv_engine::Millis;
+use gridkv_engine::disk::{self, DataDirectory, DiskError};
 
 use super::users::StoredUsers;
 use super::{Import, entries_of, libraries_in, send};

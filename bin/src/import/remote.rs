@@ -6,7 +6,7 @@
 
 use std::time::Instant;
 
-use gridkv::engine::rdb::RdbEntry;
+use gridkv_engine::rdb::RdbEntry;
 use gridkv_net::feed::{FeedReply, LoadCounts};
 use serde_json::Value;
 

@@ -6,9 +6,9 @@ use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::{Arg, ArgMatches, Command};
-use gridkv::engine::Millis;
-use gridkv::engine::database::Database;
-use gridkv::engine::disk::{self, KeyReport, OldKey};
+use gridkv_engine::Millis;
+use gridkv_engine::database::Database;
+use gridkv_engine::disk::{self, KeyReport, OldKey};
 
 use super::{data_of, millis, parse_time, refused, written};
 use crate::flag::flag;

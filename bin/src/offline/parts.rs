@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use gridkv::StandInPart;
-use gridkv::engine::disk::{BackupManifest, DataDirectory, DiskError};
+use gridkv_engine::disk::{BackupManifest, DataDirectory, DiskError};
 
 use super::{DATA, refused, written};
 use crate::refusal::Refusal;

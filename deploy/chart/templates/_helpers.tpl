@@ -96,7 +96,7 @@ exists decides.
 {{- with get $owned $flag }}{{ fail (printf "settings.%s cannot be set: see the value %s" $key .) }}{{ end }}
 {{- if not (kindIs "invalid" $value) }}
 {{- if not (has $flag ($.Files.Lines "settings.txt")) }}
-{{- fail (printf "settings.%s is unknown: docs/CONFIGURATION.md lists the settings" $key) }}
+{{- fail (printf "settings.%s is unknown: docs/CONFIGURATION.md lists the settings, and CHANGELOG.md the removed ones" $key) }}
 {{- end }}
 {{- /* As JSON, because a template prints a million as 1e+06. */}}
 - {{ kindIs "string" $value | ternary $value (toJson $value) | printf "--%s=%s" $flag | quote }}

@@ -40,10 +40,6 @@ pub use registry::{
 pub use tiered::WantedEntries;
 pub(crate) use tiered::{UnloadedValue, WalkedValue, Warmed, can_leave};
 
-// Deprecated names, which programs of a release may use.
-#[doc(hidden)]
-pub use ValuePart as Part;
-
 /// The backend failed to do something. Its state is unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("storage backend: {0}")]

@@ -87,10 +87,6 @@ pub use sort_patterns::{PatternKey, PatternReader, PatternValueSink};
 #[doc(hidden)]
 pub use table::VERSION_OF_ALL;
 
-// Deprecated names, which programs of a release may use.
-#[doc(hidden)]
-pub use {CommandContext as Context, CommandFunction as Run, CommandRefusal as Refusal};
-
 /// Index of a command in the table: small, dense, the same in every build of one version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct CommandId(pub u16);

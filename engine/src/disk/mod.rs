@@ -111,10 +111,6 @@ pub use self::upkeep::DiskUpkeep;
 #[doc(hidden)]
 pub use self::{check::begin_salvage, unfinished::UnfinishedDirectory};
 
-// Deprecated names, which programs of a release may use.
-#[doc(hidden)]
-pub use self::{DataDirectory as Place, SnapshotStep as Step};
-
 use self::checksum::{has_checksum, read_checked, write_checked};
 use self::cold::ColdNumbers;
 use self::cpus::WriterCpus;

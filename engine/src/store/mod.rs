@@ -45,7 +45,6 @@
 //! | `stamps.rs`, `uses.rs` | how long a read stays true in a cache, and how reads from there count |
 //! | `counters.rs` | what the statistics show |
 //! | `restore.rs` | how a store is restored from the changes on disk |
-//! | `released.rs` | nothing: deprecated names that a release has promised |
 //!
 //! Invariants: versions of a key only grow. Code that changes an entry tells the observers in the same call.
 //!
@@ -81,7 +80,6 @@ mod posts;
 mod present;
 mod recorder;
 mod recording;
-mod released;
 mod replay;
 mod replicas;
 mod restore;

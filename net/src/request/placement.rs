@@ -44,8 +44,6 @@ pub struct KeyPlacement {
     spans: AtomicBool,
     /// See [`KeyPlacement::is_sequenced`].
     is_sequenced: AtomicBool,
-    /// The setting `split_commands`.
-    splits: AtomicBool,
     owners: Box<[CoreId]>,
     cores: usize,
 }
@@ -66,7 +64,6 @@ impl KeyPlacement {
             layout_version: 0.into(),
             seed: AtomicU64::new(seed),
             spans: false.into(),
-            splits: false.into(),
             owners: owners.collect(),
             cores,
         }
@@ -131,17 +128,6 @@ impl KeyPlacement {
     /// Sets that.
     pub fn set_sequenced(&self, is_sequenced: bool) {
         self.is_sequenced.store(is_sequenced, Ordering::Relaxed);
-    }
-
-    /// Whether a node that is alone lets each core run its part of `MSET` and its like by itself.
-    #[inline]
-    pub fn splits_commands(&self) -> bool {
-        self.splits.load(Ordering::Relaxed) || self.together.is_loose()
-    }
-
-    /// Takes over the setting for that.
-    pub fn set_splits(&self, splits: bool) {
-        self.splits.store(splits, Ordering::Relaxed);
     }
 
     /// The core that owns the shard.

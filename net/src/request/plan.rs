@@ -160,7 +160,7 @@ impl KeyPlacement {
         let (spans, by_core) = match route {
             Route::Shard => (!is_alone && self.spans(), is_alone),
             _ if self.is_all_atomic(sharing) => (is_within_limits(), false),
-            _ => (is_alone && !self.splits_commands(), true),
+            _ => (is_alone && !self.together.is_loose(), true),
         };
         let (first, apart) = self.first_and_apart(spec.keys(args).map(|at| args[at]), by_core);
         // In a cluster, a read of streams in several shards visits them in turn even without `BLOCK`.

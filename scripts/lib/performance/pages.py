@@ -21,7 +21,7 @@ FOLDER = Path("docs", "performance")
 WIDTH = 120
 # These runs count and do not time, so their results may be from another machine than the rest.
 UNTIMED = {"ordered_cluster", "counts", "memory", "collections_memory", "hitrate"} | {
-    f"instructions_{cores}" for cores in ("one", "two", "split", "twenty")
+    f"instructions_{cores}" for cores in ("one", "two", "twenty")
 }
 
 # The rows of the commands that print no JSON.

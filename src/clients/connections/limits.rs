@@ -71,7 +71,7 @@ impl ClientLimits {
             output_high_water: limits.output_high_water.min(limits.maxmemory_clients / 8),
             max_pending: limits.max_pending,
             multi_queue: limits.multi_queue,
-            are_pipelines_ordered: limits.order() == PipelineOrder::On,
+            are_pipelines_ordered: limits.pipeline_order == PipelineOrder::On,
             are_runs_ordered,
         };
         let output_high_water = usual.output_high_water.min(TIGHT_OUTPUT);

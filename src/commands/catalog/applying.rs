@@ -22,7 +22,6 @@ pub(in crate::commands) async fn give_settings(core: &CoreRc, changes: Vec<Setti
         state.follow_settings();
         if core.id.0 == 0 {
             let config = &state.settings.config;
-            core.topology.owners.set_splits(config.limits.split_commands);
             if let Some(filter) = config.log_filter.filter(|_| config.log_level != level) {
                 (filter.set)(&config.log_level);
             }

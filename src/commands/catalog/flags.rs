@@ -10,7 +10,6 @@ use crate::clock::random_seed;
 use crate::cluster::catalog::CatalogChange;
 use crate::commands::inquiries::with_control;
 use crate::commands::view;
-use crate::config::settings::Parameter;
 use crate::cores::CoreRc;
 use crate::users::NodeUsers;
 
@@ -29,8 +28,7 @@ pub(super) fn overruled(
     let mut change = CatalogChange::default();
     for (name, given, stored) in settings.differing_from(&all.settings) {
         tracing::info!(name, given, stored, "the node's own setting replaces the value of an earlier CONFIG SET");
-        let places = settings.shared_change(name, None).into_iter().flat_map(|(it, _)| Parameter::with_same_value(it));
-        change.settings.extend(places.map(|place| (Parameter::Changeable(place).name().to_owned(), None)));
+        change.settings.insert(name.to_owned(), None);
     }
     let stored = own.following(&all.users, own);
     let password = settings.config.requirepass.as_ref().filter(|_| settings.config.aclfile.is_none());

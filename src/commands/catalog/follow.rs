@@ -257,9 +257,7 @@ async fn apply(core: &CoreRc, before: &CatalogChange, mut change: CatalogChange,
         each_core(core, close).await;
     }
     let mut changes = Vec::new();
-    // Two names may set one value, and an earlier release has stored only one of them.
-    let (resets, values): (Vec<_>, Vec<_>) = change.settings.iter().partition(|(_, value)| value.is_none());
-    for (name, value) in resets.into_iter().chain(values) {
+    for (name, value) in &change.settings {
         let settings = &core.state.borrow().settings;
         changes.extend(settings.shared_change(name, value.as_deref()));
         if let Err((name, why)) = settings.check(&changes) {

@@ -32,7 +32,7 @@ pub(super) fn objection(core: &CoreRc, changes: &[SettingChange]) -> Option<Stri
 
 /// Removes the changes that would end a guarantee.
 pub(super) fn keep(core: &CoreRc, changes: &mut Vec<SettingChange>) {
-    for place in lost_by(core, changes).into_iter().flat_map(|(place, _)| Parameter::with_same_value(place)) {
+    for (place, _) in lost_by(core, changes) {
         changes.retain(|(other, _)| *other != place);
     }
 }
@@ -49,7 +49,7 @@ pub(super) async fn reclaim(core: &CoreRc) -> Result<bool, Refused> {
     }
     let plan = |core: &CoreRc, all: Option<&CatalogChange>| {
         let (own, settings) = (all.map(missing).unwrap_or_default(), &core.state.borrow().settings);
-        let names = own.iter().flat_map(|(place, _)| Parameter::with_same_value(*place)).map(Parameter::Changeable);
+        let names = own.iter().map(|(place, _)| Parameter::Changeable(*place));
         let settings = names.map(|it| (it.name().to_owned(), Some(it.get(settings)))).collect();
         Ok((CatalogChange { settings, ..CatalogChange::default() }, own))
     };

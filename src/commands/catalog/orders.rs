@@ -21,7 +21,7 @@ use crate::clock::random_seed;
 use crate::cluster::NodeView;
 use crate::cluster::catalog::CatalogChange;
 use crate::commands::inquiries::{self, Inquiry, ask_others, on_first_core, silent, with_control};
-use crate::commands::{Answered, Refused};
+use crate::commands::{Answered, Refused, config};
 use crate::config::settings::{MEMORY_OF_ALL, Parameter, SettingShown};
 use crate::config::table::SETTINGS;
 use crate::cores::CoreRc;
@@ -91,6 +91,7 @@ pub(in crate::commands) async fn settings(core: &CoreRc, view: &NodeView) -> Res
 
 /// `UNSET name`, by the name of the setting or by Redis's.
 pub(in crate::commands) async fn unset(core: &CoreRc, caller: &Caller, name: &[u8]) -> Answered {
+    config::refuse_retired(name)?;
     let own = SETTINGS.iter().find(|it| it.name.as_bytes().eq_ignore_ascii_case(name)).and_then(|it| it.redis_name());
     let parameter = Parameter::find(own.map_or(name, str::as_bytes));
     let parameter =
@@ -108,10 +109,8 @@ pub(in crate::commands) async fn unset(core: &CoreRc, caller: &Caller, name: &[u
         let mut change = CatalogChange::default();
         if name == "requirepass" && all.users.contains_key(DEFAULT_USER) {
             change.users.insert(DEFAULT_USER.to_owned(), None);
-        } else if let Parameter::Changeable(place) = parameter {
-            let names = Parameter::with_same_value(place).map(|place| Parameter::Changeable(place).name());
-            let stored = names.filter(|name| all.settings.contains_key(*name));
-            change.settings.extend(stored.map(|name| (name.to_owned(), None)));
+        } else if all.settings.contains_key(name) {
+            change.settings.insert(name.to_owned(), None);
         }
         Ok((change, ()))
     };

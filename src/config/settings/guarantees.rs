@@ -12,17 +12,12 @@ use crate::config::{Config, PipelineOrder};
 type Protects = fn(&Config) -> bool;
 
 /// By the names of [`SETTINGS`].
-const GUARANTEES: [(&str, Protects); 5] = [
+const GUARANTEES: [(&str, Protects); 4] = [
     ("maxmemory_policy", |config| config.eviction == EvictionPolicy::NoEviction),
     ("refuse_parts", |config| config.limits.refuse_parts),
-    ("pipeline_order", keeps_order),
-    ("ordered_pipelines", keeps_order),
+    ("pipeline_order", |config| config.limits.pipeline_order != PipelineOrder::Off),
     ("pubsub_disconnect_on_loss", |config| config.pubsub_disconnect_on_loss),
 ];
-
-fn keeps_order(config: &Config) -> bool {
-    config.limits.order() != PipelineOrder::Off
-}
 
 impl Settings {
     /// The guarantees that were given at the start, still hold, and would end with these changes. Each has its place in

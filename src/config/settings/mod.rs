@@ -248,7 +248,7 @@ impl Settings {
 
     /// Whether pipelines are ordered on a single node, and under the replicated log.
     pub(crate) fn orders_runs(&self) -> bool {
-        self.config.limits.order() != PipelineOrder::Off
+        self.config.limits.pipeline_order != PipelineOrder::Off
     }
 
     /// Checks changes one after the other without applying them.
@@ -477,12 +477,6 @@ pub(crate) enum Parameter {
 }
 
 impl Parameter {
-    /// A place of the table, and that of the other name for its value, if it has one.
-    pub(crate) fn with_same_value(place: usize) -> impl Iterator<Item = usize> {
-        let is_order = |place: usize| matches!(SETTINGS[place].name, "ordered_pipelines" | "pipeline_order");
-        (0..SETTINGS.len()).filter(move |other| *other == place || is_order(place) && is_order(*other))
-    }
-
     pub(crate) fn all() -> impl Iterator<Item = Parameter> {
         let changeable = (0..SETTINGS.len()).filter(|place| matches!(SETTINGS[*place].at, SettingPlace::Running(..)));
         let tuning = TUNING.iter().map(|&(name, value)| Parameter::Tuning(name, value));
@@ -592,21 +586,10 @@ pub(crate) mod tests {
 
     #[test]
     fn pipelines_are_ordered_until_their_own_setting_is_off() {
-        for (changes, is_ordered, shown) in [
-            ("", true, "auto no"),
-            ("split-commands=yes", true, "auto no"),
-            ("split-commands=yes pipeline-order=on", true, "on yes"),
-            ("split-commands=yes ordered-pipelines=yes", true, "on yes"),
-            ("ordered-pipelines=no", false, "off no"),
-            ("ordered-pipelines=yes pipeline-order=off", false, "off no"),
-            ("ordered-pipelines=no pipeline-order=auto", true, "auto no"),
-        ] {
+        for (value, is_ordered) in [("auto", true), ("on", true), ("off", false)] {
             let mut settings = settings();
-            for (stamp, (name, value)) in (1..).zip(changes.split(' ').filter_map(|it| it.split_once('='))) {
-                settings.apply(stamp, &[change(name, value)]);
-            }
-            let found = ["pipeline-order", "ordered-pipelines"].map(|name| get(&settings, name)).join(" ");
-            assert_eq!((settings.orders_runs(), &*found), (is_ordered, shown), "{changes}");
+            settings.apply(1, &[change("pipeline-order", value)]);
+            assert_eq!((settings.orders_runs(), &*get(&settings, "pipeline-order")), (is_ordered, value));
         }
         let mut settings = settings();
         settings.config.core_ports = 7000;

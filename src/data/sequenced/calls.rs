@@ -75,7 +75,7 @@ impl AwaitedRuns {
 impl CoreState {
     /// Whether the calls of a pipeline take effect in their order, whatever their keys.
     pub(crate) fn orders_calls(&self) -> bool {
-        match self.settings.config.limits.order() {
+        match self.settings.config.limits.pipeline_order {
             PipelineOrder::Auto => self.solo || !self.settings.is_leaderless,
             order => order == PipelineOrder::On,
         }

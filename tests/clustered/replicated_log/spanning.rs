@@ -201,7 +201,7 @@ fn a_waiting_pop_gets_the_first_of_its_keys_that_a_transaction_fills() {
 
 #[test]
 fn who_has_seen_a_write_of_an_ordered_pipeline_finds_the_earlier_ones() {
-    let cluster = log_cluster(3, &["--ordered-pipelines"]);
+    let cluster = log_cluster(3, &["--pipeline-order=on"]);
     let (mut writer, mut readers) = (cluster.nodes[0].connect(), [1, 2].map(|at| cluster.nodes[at].connect()));
     let number = |reply: &Reply| if *reply == Reply::Null { 0 } else { text(reply).trim().parse::<usize>().unwrap() };
     std::thread::scope(|scope| {

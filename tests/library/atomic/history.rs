@@ -139,10 +139,14 @@ impl History {
     }
 }
 
-fn start(cores: usize) -> GridKv {
+fn builder(cores: usize) -> Builder {
     let builder = Builder::from_config(Config { oversubscribe: true, seed: Some(3), http: None, ..Config::default() });
     let builder = builder.cores(&cores.to_string()).unwrap().together_learning(false);
-    builder.listen(([127, 0, 0, 1], 0).into()).start().unwrap()
+    builder.listen(([127, 0, 0, 1], 0).into())
+}
+
+fn start(cores: usize) -> GridKv {
+    builder(cores).start().unwrap()
 }
 
 fn record(db: &GridKv, writes: usize) -> History {
@@ -188,9 +192,8 @@ fn on_twenty_cores() {
 }
 
 #[test]
-fn the_judge_refuses_the_histories_of_split_commands() {
-    let db = start(8);
-    db.command("CONFIG").args(["SET", "split-commands", "yes"]).wait().unwrap();
+fn the_judge_refuses_the_histories_of_commands_in_parts() {
+    let db = builder(8).together("loose").start().unwrap();
     let violation = until("a read has seen half of a write", || record(&db, 100).judge().err());
     assert!(matches!(violation, ListViolation::Cycle(_)), "{violation}");
 }

@@ -15,8 +15,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::time::{Duration, Instant};
 
 use futures_lite::future::{block_on, poll_once};
-use gridkv::engine::posts::{PostBug, PostTrial};
 use gridkv::{Builder, Config, Error, EvictionPolicy, GridKv, SetOptions};
+use gridkv_engine::posts::{PostBug, PostTrial};
 use gridkv_judge::lists::{ListAccess, ListOutcome, ListTransaction, check_lists};
 
 use crate::support::RaiseOnDrop;

@@ -4,8 +4,8 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{self, Relaxed, SeqCst};
 
-use gridkv::engine::hash::KeyHash;
-use gridkv::engine::posts::{
+use gridkv_engine::hash::KeyHash;
+use gridkv_engine::posts::{
     BoardLook, BoardShape, BoardWord, EntryBuffer, PostBoard, PostBug, PostKeeper, PostOutcome, PostTarget, PostTrial,
     PostedEntry,
 };

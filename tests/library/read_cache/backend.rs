@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 
 use gridkv::backend::{Backend, BackendConfig, BackendError, Entry, KeyHash, Meta, Old, ShardId, ValuePart};
-use gridkv::engine::backend::{DEFAULT_BACKEND, Registry};
+use gridkv_engine::backend::{DEFAULT_BACKEND, Registry};
 
 /// Values that take the place of the stored ones, until the next write.
 pub(crate) static BEHIND: Mutex<BTreeMap<Vec<u8>, Vec<u8>>> = Mutex::new(BTreeMap::new());

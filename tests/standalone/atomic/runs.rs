@@ -128,7 +128,7 @@ fn a_refused_transaction_counts_once_however_often_its_run_is_repeated() {
 fn either_name_of_the_setting_takes_a_stored_order_back() {
     let dir = Scratch::new("runs-setting");
     let flags = ["--dir", dir.path(), "--backend", "file", "--shards", "32", "--peer-listen", "127.0.0.1:0"];
-    for name in ["pipeline-order", "ordered-pipelines"] {
+    for name in ["pipeline-order", "pipeline_order"] {
         let mut node = start(&flags);
         let client = &mut node.connect();
         assert_eq!(ask(client, "CONFIG GET pipeline-order").elements()[1], Reply::bulk("auto"));
@@ -139,6 +139,42 @@ fn either_name_of_the_setting_takes_a_stored_order_back() {
         node.signal(libc::SIGTERM);
         assert!(node.wait().success());
     }
+}
+
+#[test]
+fn a_retired_setting_is_refused_with_its_upgrade_step() {
+    let flag = crate::support::refused(&["--split-commands=no"]).output;
+    assert!(flag.contains("Removed names"), "{flag}");
+    let node = start(&[]);
+    for line in ["CONFIG SET ordered-pipelines no", "CONFIG GET Split-Commands", "CLUSTER GRIDKV UNSET split_commands"]
+    {
+        let refusal = text(&ask(&mut node.connect(), line));
+        assert!(
+            refusal.starts_with("ERR") && refusal.contains("\"Removed names\" in CHANGELOG.md"),
+            "{line}: {refusal}"
+        );
+    }
+}
+
+/// A release before `pipeline_order` has stored only the retired name.
+#[test]
+fn a_stored_retired_setting_holds_until_a_flag_overrules_it() {
+    let dir = Scratch::new("runs-retired");
+    let flags = ["--dir", dir.path(), "--backend", "file", "--shards", "32", "--peer-listen", "none"];
+    let order = |more: &[&str]| {
+        let mut node = start(&[&flags, more].concat());
+        let order = text(&ask(&mut node.connect(), "CONFIG GET pipeline-order").elements()[1]);
+        node.signal(libc::SIGTERM);
+        assert!(node.wait().success());
+        order
+    };
+    assert_eq!(order(&[]), "auto");
+    let json = r#"[1,{"head":0,"all":{"users":{},"settings":{"ordered-pipelines":"no"},"functions":[]}}]"#;
+    let sum = xxhash_rust::xxh3::xxh3_64(json.as_bytes());
+    std::fs::write(dir.join("data/users-and-settings"), format!("{sum:016x}{json}")).unwrap();
+    assert_eq!(order(&[]), "off");
+    assert_eq!(order(&["--pipeline-order", "auto"]), "auto");
+    assert_eq!(order(&[]), "auto");
 }
 
 #[test]

@@ -5,9 +5,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use futures_lite::future::block_on;
-use gridkv::engine::backend::{DEFAULT_BACKEND, Registry};
-use gridkv::engine::store::{Store, StoreConfig};
 use gridkv::{CoreHandle, Error, GridKv};
+use gridkv_engine::backend::{DEFAULT_BACKEND, Registry};
+use gridkv_engine::store::{Store, StoreConfig};
 
 use super::stage::{BLOCK, EmbeddedStage, StageOutcome, StageTally, StageTask, touch};
 use crate::figures::failure::RunFailure;

@@ -7,9 +7,9 @@
 mod rivals;
 mod traces;
 
-use gridkv::engine::backend::{DEFAULT_BACKEND, Registry};
-use gridkv::engine::evict::EvictionPolicy;
-use gridkv::engine::store::{Store, StoreConfig};
+use gridkv_engine::backend::{DEFAULT_BACKEND, Registry};
+use gridkv_engine::evict::EvictionPolicy;
+use gridkv_engine::store::{Store, StoreConfig};
 use serde::Serialize;
 
 use crate::figures::failure::RunFailure;

@@ -47,7 +47,7 @@ const FOUNDING: Duration = Duration::from_secs(120);
 /// Measure what ordered pipelines cost: rate, p99 and CPU time beside a reference
 #[derive(Debug, clap::Args)]
 pub(crate) struct PipelinesArgs {
-    /// Another gridkv-node to compare with, on its default settings [default: --node with --ordered-pipelines=no,
+    /// Another gridkv-node to compare with, on its default settings [default: --node with --pipeline-order=off,
     /// and in a cluster also with --sequence=off]
     #[arg(long, value_name = "PATH")]
     reference: Option<PathBuf>,
@@ -192,7 +192,7 @@ impl CaseServer<'_> {
 impl PipelinesArgs {
     /// What the reference is told if it is the same program.
     fn unordered(&self) -> &'static [&'static str] {
-        if self.nodes == 1 { &["--ordered-pipelines=no"] } else { &["--ordered-pipelines=no", "--sequence=off"] }
+        if self.nodes == 1 { &["--pipeline-order=off"] } else { &["--pipeline-order=off", "--sequence=off"] }
     }
 
     /// The subject and the reference, not started yet. Both get the same CPUs.

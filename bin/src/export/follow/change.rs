@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 
 use gridkv::FeedState;
-use gridkv::engine::collection::{CollectionEdit, CollectionKind, Element};
+use gridkv_engine::collection::{CollectionEdit, CollectionKind, Element};
 
 use super::commands::is_draft;
 use crate::server::{DatabaseKey, ServerReply};

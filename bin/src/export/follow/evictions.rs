@@ -2,7 +2,7 @@
 //!
 //! The count begins again in another process, and at `CONFIG RESETSTAT`. Nobody can tell what was evicted before.
 
-use gridkv::engine::hlc::Hlc;
+use gridkv_engine::hlc::Hlc;
 use serde::{Deserialize, Serialize};
 
 use super::source::CLOCK_SLACK_MS;

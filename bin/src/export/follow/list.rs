@@ -3,7 +3,7 @@
 //! Redis inserts and removes inner items only by value. So such an item is first replaced by a *mark*, a random text
 //! that no list has. No mark outlasts its transaction.
 
-use gridkv::engine::collection::CollectionEdit;
+use gridkv_engine::collection::CollectionEdit;
 
 use super::commands::KeyCommands;
 
@@ -109,7 +109,7 @@ impl<'a> TargetList<'a> {
 
 #[cfg(test)]
 mod tests {
-    use gridkv::engine::collection::Element;
+    use gridkv_engine::collection::Element;
 
     use super::*;
     use crate::server::DatabaseKey;

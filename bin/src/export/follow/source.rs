@@ -2,10 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use gridkv::engine::collection::{CollectionEdit, CollectionKind};
-use gridkv::engine::database::Database;
-use gridkv::engine::hlc::Hlc;
-use gridkv::engine::rdb::{WholeValue, join_parts};
+use gridkv_engine::collection::{CollectionEdit, CollectionKind};
+use gridkv_engine::database::Database;
+use gridkv_engine::hlc::Hlc;
+use gridkv_engine::rdb::{WholeValue, join_parts};
 use gridkv_net::feed::random_seed;
 
 use super::change::{FedEdits, FedValue, kind_named};

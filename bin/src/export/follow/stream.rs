@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 
-use gridkv::engine::collection::CollectionEdit;
+use gridkv_engine::collection::CollectionEdit;
 use serde::{Deserialize, Serialize};
 
 use super::commands::KeyCommands;

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use gridkv::engine::collection::{CollectionEdit, CollectionKind};
+use gridkv_engine::collection::{CollectionEdit, CollectionKind};
 use gridkv_net::feed::random_seed;
 use gridkv_net::line::OneLine;
 

@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 
 use gridkv::FeedState;
-use gridkv::engine::collection::{CollectionEdit, CollectionKind};
+use gridkv_engine::collection::{CollectionEdit, CollectionKind};
 
 use super::change::{FedChange, FedEdits, FedValue};
 use super::commands::{KeyCommands, draft_of};
@@ -275,7 +275,7 @@ fn edit_by_name(
 
 #[cfg(test)]
 mod tests {
-    use gridkv::engine::collection::Element;
+    use gridkv_engine::collection::Element;
 
     use super::*;
     use crate::server::ServerReply;

@@ -5,8 +5,8 @@
 
 use std::hash::RandomState;
 
-use gridkv::engine::Millis;
-use gridkv::engine::rdb::{RdbEntry, WholeValue};
+use gridkv_engine::Millis;
+use gridkv_engine::rdb::{RdbEntry, WholeValue};
 use gridkv_net::feed::{RdbLoad, has_strings_only};
 use gridkv_net::line::OneLine;
 

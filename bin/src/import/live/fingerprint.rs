@@ -2,9 +2,9 @@
 
 use std::hash::{BuildHasher, RandomState};
 
-use gridkv::engine::Millis;
-use gridkv::engine::collection::CollectionKind;
-use gridkv::engine::rdb::WholeValue;
+use gridkv_engine::Millis;
+use gridkv_engine::collection::CollectionKind;
+use gridkv_engine::rdb::WholeValue;
 
 /// See the file's head. Only fingerprints of one hasher can be compared.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -80,7 +80,7 @@ impl ValueFingerprint {
 
 #[cfg(test)]
 mod tests {
-    use gridkv::engine::collection::{Collection, CollectionDraft, Element};
+    use gridkv_engine::collection::{Collection, CollectionDraft, Element};
 
     use super::*;
 

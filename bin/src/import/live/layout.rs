@@ -1,6 +1,6 @@
 //! Reads which primary of a Redis Cluster has which hash slots. Pure.
 
-use gridkv::engine::hash::SLOTS;
+use gridkv_engine::hash::SLOTS;
 
 use crate::server::ServerReply;
 

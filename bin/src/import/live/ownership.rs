@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
 
-use gridkv::engine::Millis;
+use gridkv_engine::Millis;
 use gridkv_net::feed::LoadCounts;
 
 use super::fingerprint::ValueFingerprint;
@@ -221,7 +221,7 @@ impl KeyOwnership {
 
 #[cfg(test)]
 mod tests {
-    use gridkv::engine::rdb::WholeValue;
+    use gridkv_engine::rdb::WholeValue;
 
     use super::KeyLikeness::{Different, Equal, Missing};
     use super::KeyVerdict::{Current, Outdated};

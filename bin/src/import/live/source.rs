@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use gridkv::engine::Millis;
-use gridkv::engine::rdb::{DumpPayload, RdbError, WholeValue};
+use gridkv_engine::Millis;
+use gridkv_engine::rdb::{DumpPayload, RdbError, WholeValue};
 use gridkv_net::feed::random_seed;
 
 use super::layout::{SlotLayout, is_migrating};

@@ -5,8 +5,8 @@
 use std::convert::Infallible;
 use std::hash::RandomState;
 
-use gridkv::engine::Millis;
-use gridkv::engine::rdb::{WholeValue, join_parts};
+use gridkv_engine::Millis;
+use gridkv_engine::rdb::{WholeValue, join_parts};
 use gridkv_net::feed::random_seed;
 
 use super::fingerprint::ValueFingerprint;
