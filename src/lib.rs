@@ -121,7 +121,6 @@ mod follow;
 mod handle;
 mod messages;
 pub mod metrics;
-mod migrations;
 mod node;
 pub mod transport;
 mod turn;
@@ -175,8 +174,6 @@ pub use commands::catalog::files::stored_catalog;
 pub use commands::functions::keeping::stored_libraries;
 #[doc(hidden)]
 pub use error::StorageKind;
-#[doc(hidden)]
-pub use migrations::retired_settings::convert_stored_commands;
 #[doc(hidden)]
 pub use node::{remembered::DirectorySurvey, stand_in::StandInPart, stored::StoredCluster};
 

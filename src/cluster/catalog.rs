@@ -20,7 +20,7 @@ const FORMAT: u32 = 1;
 pub(crate) struct CatalogChange {
     pub(crate) users: SharedUsers,
     /// By Redis's names, and as `CONFIG GET` shows them.
-    #[serde(with = "crate::migrations::retired_settings")]
+    #[serde(with = "crate::config::migrations::retired_settings")]
     pub(crate) settings: BTreeMap<String, Option<String>>,
     /// The bytes of [`LibraryRecords`](crate::data::atomic::libraries::LibraryRecords), in their order.
     pub(crate) functions: Vec<String>,

@@ -14,8 +14,9 @@ use crate::clients::Caller;
 use crate::cluster::catalog::CatalogChange;
 use crate::commands::{Answered, Refused, acl, catalog, view};
 use crate::config::SystemMemory;
+use crate::config::migrations::retired_settings::refuse_retired;
 use crate::config::settings::{Parameter, RedisWord, SettingChange, Settings, advice, check_tuning};
-use crate::config::table::{SETTINGS, SettingPlace, retired};
+use crate::config::table::{SETTINGS, SettingPlace};
 use crate::cores::CoreRc;
 use crate::cores::gather::each_core;
 
@@ -38,12 +39,6 @@ pub(crate) fn get(core: &CoreRc, args: &[&[u8]], out: &mut dyn Reply) -> Answere
         }
     }
     Ok(())
-}
-
-/// Fails for a setting that was removed. An empty answer would hide that from a tool that watches it.
-pub(super) fn refuse_retired(name: &[u8]) -> Answered {
-    let name = String::from_utf8_lossy(name);
-    retired(&name).map_or(Ok(()), |advice| Err(format!("ERR there is no setting '{name}'; {advice}").into()))
 }
 
 /// The parameters that match one of the patterns, each once, in alphabetical order.

@@ -7,6 +7,7 @@
 mod appearance;
 mod budget;
 mod hints;
+pub(crate) mod migrations;
 mod path;
 mod protection;
 pub(crate) mod settings;

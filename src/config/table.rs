@@ -29,10 +29,10 @@ use std::time::Duration;
 use gridkv_net::text::{bare, oddity, password};
 
 pub use super::hints::{instead_of, meant};
+pub use super::migrations::retired_settings::{convert_stored_commands, retired};
 pub(crate) use super::value::SettingValue;
 use super::{ClusterConfig, Config, Fsync, path, units};
 use crate::error::ConfigError;
-pub use crate::migrations::retired_settings::retired;
 
 use SettingPlace::{Node, Process, Running};
 use SettingValue::{

@@ -69,7 +69,7 @@ impl StoredBackup {
             Some((rules, fields(commands)?.into_iter().map(command).collect::<Option<_>>()?, owned_fields(libraries)?))
         };
         let (rules, mut commands, libraries) = catalog().ok_or_else(|| faulty(ObjectFault::Damaged))?;
-        gridkv::convert_stored_commands(&mut commands);
+        gridkv::config::table::convert_stored_commands(&mut commands);
         Ok(StoredBackup { place, _lease, name, manifest, pieces: contents.pieces, rules, commands, libraries })
     }
 

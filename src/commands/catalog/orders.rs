@@ -21,7 +21,8 @@ use crate::clock::random_seed;
 use crate::cluster::NodeView;
 use crate::cluster::catalog::CatalogChange;
 use crate::commands::inquiries::{self, Inquiry, ask_others, on_first_core, silent, with_control};
-use crate::commands::{Answered, Refused, config};
+use crate::commands::{Answered, Refused};
+use crate::config::migrations::retired_settings::refuse_retired;
 use crate::config::settings::{MEMORY_OF_ALL, Parameter, SettingShown};
 use crate::config::table::SETTINGS;
 use crate::cores::CoreRc;
@@ -91,7 +92,7 @@ pub(in crate::commands) async fn settings(core: &CoreRc, view: &NodeView) -> Res
 
 /// `UNSET name`, by the name of the setting or by Redis's.
 pub(in crate::commands) async fn unset(core: &CoreRc, caller: &Caller, name: &[u8]) -> Answered {
-    config::refuse_retired(name)?;
+    refuse_retired(name)?;
     let own = SETTINGS.iter().find(|it| it.name.as_bytes().eq_ignore_ascii_case(name)).and_then(|it| it.redis_name());
     let parameter = Parameter::find(own.map_or(name, str::as_bytes));
     let parameter =

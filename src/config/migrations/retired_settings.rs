@@ -1,4 +1,4 @@
-//! The settings that a release had and this one has not. A person who names one gets an error; stored ones are converted.
+//! The settings that were removed. A person who names one gets an error, and stored ones are converted.
 //!
 //! | in a catalog or a backup | becomes |
 //! |---|---|
@@ -33,6 +33,12 @@ const RETIRED: [(&str, &str); 3] = [
 pub fn retired(name: &str) -> Option<&'static str> {
     let name = name.to_ascii_lowercase().replace('_', "-");
     RETIRED.iter().find(|(known, _)| *known == name).map(|(_, advice)| *advice)
+}
+
+/// The error of a command for such a name. An empty answer would hide the removal from a tool that watches it.
+pub(crate) fn refuse_retired(name: &[u8]) -> Result<(), String> {
+    let name = String::from_utf8_lossy(name);
+    retired(&name).map_or(Ok(()), |advice| Err(format!("ERR there is no setting '{name}'; {advice}")))
 }
 
 /// The settings of a catalog or of one change to it. `None` removes a setting.

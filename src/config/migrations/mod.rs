@@ -1,0 +1,3 @@
+//! The settings of earlier releases.
+
+pub(crate) mod retired_settings;
