@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::path::Path;
 
 use gridkv::config::table::{RETIRED, SETTINGS, Setting, instead_of, meant};
-use gridkv_net::text::{SAVE_AS_UTF8, TextFile, is_blank, oddity};
+use gridkv_net::text::{TextFile, is_blank, oddity};
 use toml::{Spanned, Value};
 
 use crate::refusal::Refusal;
@@ -27,9 +27,9 @@ pub(crate) fn read(path: &Path) -> Result<FileValues, Refusal> {
 }
 
 pub(crate) fn parse(path: &str, file: &TextFile) -> Result<FileValues, Refusal> {
-    let text = file.lossy();
+    let text = file.as_str();
     let line_at = |at: usize| text.as_bytes()[..at.min(text.len().saturating_sub(1))].split(|&c| c == b'\n').count();
-    let table: BTreeMap<Spanned<String>, Value> = toml::from_str(&text)
+    let table: BTreeMap<Spanned<String>, Value> = toml::from_str(text)
         .map_err(|error| not_toml(path, file, line_at(error.span().map_or(0, |span| span.start)), error.message()))?;
     let mut entries: Vec<_> = table.into_iter().collect();
     entries.sort_by_key(|(key, _)| key.span().start);
@@ -65,11 +65,6 @@ pub(crate) fn parse(path: &str, file: &TextFile) -> Result<FileValues, Refusal> 
                 return Err(wrong(problem, "write text in quotes, or a whole number"));
             }
         };
-        // In a comment such bytes do no harm.
-        let is_foreign = |(number, bytes): (usize, &[u8])| number >= line && std::str::from_utf8(bytes).is_err();
-        if written.contains(char::REPLACEMENT_CHARACTER) && file.lines().any(is_foreign) {
-            return Err(wrong(format!("the value of {key} is not UTF-8 (Latin-1, perhaps)"), SAVE_AS_UTF8));
-        }
         found.insert(setting.name, written);
     }
     Ok(found)
@@ -84,18 +79,17 @@ fn directive(line: &str) -> Option<&str> {
 
 /// Why the file is no TOML from this line on.
 fn not_toml(path: &str, file: &TextFile, number: usize, message: &str) -> Refusal {
-    let bytes = file.lines().nth(number - 1).map_or(&[][..], |(_, line)| line);
-    let (text, line) = (file.lossy(), String::from_utf8_lossy(bytes));
-    let line = line.trim_matches(is_blank);
+    let whole = file.lines().nth(number - 1).map_or("", |(_, line)| line);
+    let line = whole.trim_matches(is_blank);
     let (name, value) = line.split_once('=').unwrap_or((line, ""));
     let message = message.replace('\n', ", ");
     // What is wrong in a comment is not the cause, unless the line has nothing else.
-    let before_comment = bytes.split(|&byte| byte == b'#').find(|part| !part.trim_ascii().is_empty());
+    let before_comment = whole.split('#').find(|part| !part.trim_ascii().is_empty());
     let (problem, hint) = if directive(line).is_some() {
-        ("this is the format of Redis's redis.conf, and the file must be TOML".to_owned(), translation(&text))
+        ("this is the format of Redis's redis.conf, and the file must be TOML".to_owned(), translation(file.as_str()))
     } else if line.starts_with("GRIDKV_") || line.starts_with("export ") {
         ("this is a file of environment variables, and the file must be TOML".to_owned(), LINE_FORMAT.to_owned())
-    } else if let Some(what) = oddity(before_comment.unwrap_or_default()) {
+    } else if let Some(what) = oddity(before_comment.unwrap_or_default().as_bytes()) {
         (format!("the line has {what}"), "type it again with plain spaces and \" quotes, and save as UTF-8".to_owned())
     } else if name.contains(':') || line.starts_with('{') || line == "---" {
         ("this looks like YAML or JSON, and the file must be TOML".to_owned(), LINE_FORMAT.to_owned())
@@ -183,7 +177,6 @@ pub(crate) mod tests {
             (b"requirepass: secret", "YAML", "name = value"),
             (b"GRIDKV_MAXMEMORY=4gb", "environment variables", "name = value"),
             (b"requirepass = \"se\\cret\"", "", "backslash"),
-            (b"requirepass = 'secr\xe9t'", "not UTF-8", "UTF-8"),
             ("requirepass = “secret”".as_bytes(), "typographic quote", "plain"),
             ("zone\u{a0}= 'a'".as_bytes(), "non-breaking space", "plain"),
         ] {
@@ -196,8 +189,8 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_comment_may_be_in_any_code_page() {
-        let read = parsed(b"# Gr\xf6\xdfe\r\nzone = 'a' # \xe4\r\ntls = false").unwrap();
+    fn a_comment_may_have_any_character() {
+        let read = parsed("# Größe\r\nzone = 'a' # “ä”\r\ntls = false").unwrap();
         assert_eq!(read, FileValues::from([("zone", "a".to_owned()), ("tls", "false".to_owned())]));
     }
 }

@@ -1,16 +1,18 @@
 //! The file of users, in Redis's format: a line `user <name> <rules>` for each, as `ACL LIST` shows them.
-//! Lines that begin with `#` are comments. Rules are bytes, in no code page: a key pattern may be binary.
+//! Lines that begin with `#` are comments. A pattern may be binary, and `ACL SAVE` writes its bytes as they are. So
+//! the file is bytes, unless a byte order mark declares it to be text. A password must be UTF-8 in both cases.
 //!
 //! It is read as a whole: with any error in it, users stay as they are. Writing replaces it at once, so that a reader
 //! or a crash never finds half a file. Both block, so cores leave them to a thread.
 
+use std::borrow::Cow;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
 use gridkv_engine::command::rights::Rights;
 use gridkv_engine::disk::{FileRole, replace_file};
-use gridkv_net::text::{self, TextFile};
+use gridkv_net::text::{self, TextError, TextFile};
 
 use crate::config::{Config, Secret, TlsMode};
 use crate::error::ConfigError;
@@ -30,6 +32,19 @@ const MOST_ERRORS: usize = 10;
 pub(crate) fn read(path: &Path) -> Result<Vec<u8>, String> {
     text::read_bytes(path, MOST_BYTES)
         .map_err(|error| format!("Error loading ACLs, opening file '{}': {error}", path.display()))
+}
+
+/// The bytes of the rules in a file with this content.
+fn rules_in(content: &[u8]) -> Result<Cow<'_, [u8]>, TextError> {
+    if text::is_marked(content) {
+        return Ok(TextFile::decode(content)?.as_str().as_bytes().to_vec().into());
+    }
+    text::refuse_zeros(content).map(|()| content.into())
+}
+
+/// Whether a rule has a password in an unknown encoding. `ACL SAVE` writes only hashes.
+fn is_foreign_password(rule: &&[u8]) -> bool {
+    matches!(rule, [b'>' | b'<', password @ ..] if str::from_utf8(password).is_err())
 }
 
 /// What a line has that its author may not see, or may take for syntax.
@@ -121,8 +136,8 @@ impl NodeUsers {
     fn described(&self, path: &Path, text: &[u8]) -> Result<NodeUsers, String> {
         let mut next = NodeUsers { version: self.version + 1, next_id: self.next_id, by_name: Default::default() };
         let (mut errors, mut warnings) = (Vec::new(), 0);
-        let file = TextFile::decode(text).map_err(|error| format!("{}: {error}; {}", path.display(), error.hint))?;
-        for (number, line) in file.lines() {
+        let file = rules_in(text).map_err(|error| format!("{}: {error}; {}", path.display(), error.hint))?;
+        for (number, line) in text::lines(&file) {
             if String::from_utf8_lossy(line).trim_start_matches(text::is_blank).bytes().next().is_none_or(|c| c == b'#')
             {
                 continue;
@@ -131,6 +146,9 @@ impl NodeUsers {
             let place = format!("{}:{number}", path.display());
             let errors_before = errors.len();
             match words[..] {
+                _ if words.iter().skip(2).any(is_foreign_password) => {
+                    errors.push(format!("{place}: A password must be UTF-8. "));
+                }
                 [keyword, name, ref rules @ ..] if keyword.eq_ignore_ascii_case(b"user") => {
                     if next.get(name).is_some() {
                         let name = String::from_utf8_lossy(name);
@@ -206,6 +224,21 @@ mod tests {
         let read = load(&NodeUsers::new(None), &text, None).unwrap();
         assert_eq!(String::from_utf8(read.to_file()).unwrap(), text);
         assert!(read.login(b"default", b"sesame").is_some() && read.login(b"ann", b"pw").is_some());
+    }
+
+    #[test]
+    fn a_binary_pattern_is_read_back_and_a_password_in_another_encoding_is_refused() {
+        let read = |bytes: &[u8]| NodeUsers::new(None).loaded(Path::new("users.acl"), bytes, None);
+        let saved = read(b"user ann on ~\xff\xfe* &\xe4").unwrap().to_file();
+        assert!(saved.windows(4).any(|word| word == b"~\xff\xfe*"));
+        assert_eq!(read(&saved).unwrap().to_file(), saved);
+        for (bytes, cause) in [
+            (&b"user ann on >gr\xf6\xdfe"[..], "users.acl:1: A password must be UTF-8"),
+            (b"u\0s\0e\0r\0", "UTF-16 without a byte order mark"),
+            (b"\xef\xbb\xbfuser ann on ~\xe4", "line 1 is not UTF-8"),
+        ] {
+            assert!(read(bytes).unwrap_err().contains(cause), "{cause}");
+        }
     }
 
     /// A file that does not name `default` must not leave that user open to everybody.

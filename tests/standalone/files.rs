@@ -53,7 +53,7 @@ fn savings(text: &str) -> [Vec<u8>; 4] {
     [
         windows.clone().into(),
         windows.encode_utf16().flat_map(u16::to_le_bytes).collect(),
-        text.encode_utf16().flat_map(u16::to_be_bytes).collect(),
+        format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_be_bytes).collect(),
         text.trim_end().replace('\n', " \r").into(),
     ]
 }
@@ -102,6 +102,27 @@ fn every_file_is_read_however_it_was_saved() {
         let address = format!("localhost:{}", node.resp.port());
         let said = folder.run(&["admin", "--node", &address, "--tls", "crt", "--password-file", "password", "status"]);
         assert!(said.contains("cluster") && !said.contains("WRONGPASS") && !said.contains("no TLS"), "{said}");
+    }
+}
+
+#[test]
+fn a_file_in_another_encoding_is_refused_with_its_cause() {
+    let folder = Saved::new("encodings");
+    let zeros = "line 1 has zero bytes: the file is binary, UTF-32, or UTF-16 without a byte order mark";
+    let secret = ClusterSecret::random().unwrap().to_file();
+    for (flag, text) in
+        [("--config", "zone = 'a'\n"), ("--requirepass-file", "sesame\n"), ("--secret-file", secret.as_str())]
+    {
+        for (bytes, cause) in [
+            (text.encode_utf16().flat_map(u16::to_le_bytes).collect(), zeros),
+            (format!("\u{feff}{text}").chars().flat_map(|it| u32::from(it).to_le_bytes()).collect(), zeros),
+            ([b"# Gr\xf6\xdfe\n", text.as_bytes()].concat(), "line 1 is not UTF-8"),
+        ] {
+            let listen = free_address().to_string();
+            let alone = ["--listen", &listen, "--http", "none", "--backend", "memory", "--cores", "1"];
+            let said = refused(&[&alone[..], &[flag, &folder.write("file", bytes)]].concat()).output;
+            assert!(said.contains(cause) && said.contains("save the file as UTF-8"), "{flag}: {said}");
+        }
     }
 }
 

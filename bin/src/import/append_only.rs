@@ -164,7 +164,7 @@ pub(super) fn whole_of(file: &Path) -> Option<(PathBuf, bool)> {
 
 /// How many files of the manifest's server have changes, and are not in it. A manifest that is cut short lacks them.
 fn unlisted_files(manifest: &Path) -> usize {
-    let text = TextFile::read(manifest, BUFFER as u64).map(|text| text.lossy()).unwrap_or_default();
+    let text = TextFile::read(manifest, BUFFER as u64).map(|text| text.as_str().to_owned()).unwrap_or_default();
     let prefix = format!("{}.", manifest.file_stem().unwrap_or_default().to_string_lossy());
     let is_unlisted = |entry: &fs::DirEntry| {
         let name = entry.file_name().to_string_lossy().into_owned();
@@ -189,7 +189,7 @@ fn files_of(manifest: &Path) -> Result<Vec<PathBuf>, Refusal> {
 fn listed(manifest: &[u8]) -> Option<Vec<String>> {
     let (mut base, mut later) = (None, Vec::new());
     let manifest = TextFile::decode(manifest).ok()?;
-    for line in manifest.lines().map(|(_, line)| line.trim_ascii()) {
+    for line in manifest.lines().map(|(_, line)| line.as_bytes().trim_ascii()) {
         if matches!(line, [] | [b'#', ..]) {
             continue;
         }

@@ -5,7 +5,7 @@
 
 use std::path::Path;
 
-use super::{SAVE_AS_UTF8, TextError, TextFile, WideEncoding, bare, is_blank, oddity, read_bytes};
+use super::{TextError, TextFile, bare, is_blank, oddity, read_bytes};
 
 /// Most bytes of a password's file.
 const MOST_BYTES: u64 = 1 << 20;
@@ -36,28 +36,22 @@ impl PasswordFile {
     /// Reads the file.
     ///
     /// # Errors
-    /// It cannot be read, has no password, or has one in an unknown encoding.
+    /// It cannot be read, is no text, or has no password.
     pub fn read(path: &Path) -> Result<PasswordFile, TextError> {
         PasswordFile::decode(&read_bytes(path, MOST_BYTES)?)
     }
 
     fn decode(bytes: &[u8]) -> Result<PasswordFile, TextError> {
-        let is_wide = WideEncoding::of(bytes).is_some();
-        // A password may contain a zero byte.
-        let text = if is_wide { TextFile::decode(bytes)? } else { TextFile::from_narrow(bytes) };
-        let is_filled = |line: &[u8]| !String::from_utf8_lossy(line).chars().all(is_blank);
-        let mut filled = text.lines().filter(|(_, line)| is_filled(line));
-        let written = std::str::from_utf8(bytes).ok().filter(|_| !is_wide).and_then(|all| all.lines().next());
+        let text = TextFile::decode(bytes)?;
+        let mut filled = text.lines().filter(|(_, line)| !line.chars().all(is_blank));
+        // The line as a client sends it that reads the same file and decodes nothing.
+        let written = std::str::from_utf8(bytes).ok().and_then(|all| all.lines().next());
         let (number, password) = match (filled.next(), written) {
             (Some((1, _)), Some(written)) => (1, written),
             (None, Some(blanks)) if !blanks.is_empty() && blanks.bytes().all(|byte| b" \t".contains(&byte)) => {
                 (1, blanks)
             }
-            (Some((number, line)), _) => {
-                let hint = SAVE_AS_UTF8;
-                let problem = format!("line {number} is not UTF-8 (Latin-1, perhaps): the password is ambiguous");
-                (number, std::str::from_utf8(line).map_err(|_| TextError { problem, hint })?)
-            }
+            (Some(line), _) => line,
             (None, _) => {
                 let problem = "the file is empty, and an empty password protects nothing".to_owned();
                 return Err(TextError { problem, hint: "write the password into its first line" });
@@ -101,11 +95,17 @@ mod tests {
         let read = PasswordFile::decode(b"# shop\n\nsesame\n").unwrap();
         let warning = read.warning.unwrap();
         assert!(read.password == "# shop" && warning.contains("comment") && warning.contains("line 3"), "{warning}");
-        for file in [&b"\r\nsesame\n \n"[..], b"\xff\xfes\0e\0s\0a\0m\0e\0\r\0\n\0", b"\0s\0e\0s\0a\0m\0e"] {
+        for file in [&b"\r\nsesame\n \n"[..], b"\xff\xfes\0e\0s\0a\0m\0e\0\r\0\n\0", b"\xfe\xff\0s\0e\0s\0a\0m\0e"] {
             let read = PasswordFile::decode(file).unwrap();
             assert_eq!((read.password.as_str(), read.warning), ("sesame", None));
         }
-        for (file, problem) in [(&b"\xef\xbb\xbf\r\n"[..], "empty"), (b"", "empty"), (b"gr\xf6\xdfe", "line 1")] {
+        for (file, problem) in [
+            (&b"\xef\xbb\xbf\r\n"[..], "empty"),
+            (b"", "empty"),
+            (b"gr\xf6\xdfe", "line 1 is not UTF-8"),
+            (b"p\0w\0", "UTF-16 without"),
+            (b"\xff\xfe\0\0p\0\0\0w\0\0\0", "UTF-32"),
+        ] {
             assert!(PasswordFile::decode(file).map(drop).unwrap_err().problem.contains(problem));
         }
     }

@@ -173,9 +173,10 @@ impl ClusterSecret {
     /// What to tell the operator about words of a secret file that have no effect.
     #[doc(hidden)]
     pub fn warning(file: &[u8]) -> Option<String> {
-        let text = TextFile::decode(file).ok()?.lossy();
+        let text = TextFile::decode(file).ok()?;
         let is_stage = |word: &str| word.eq_ignore_ascii_case(OLD) || word.eq_ignore_ascii_case(NEXT);
-        let (number, ..) = secret_lines(&text).find(|(.., words)| words.iter().skip(2).any(|word| !is_stage(word)))?;
+        let (number, ..) =
+            secret_lines(text.as_str()).find(|(.., words)| words.iter().skip(2).any(|word| !is_stage(word)))?;
         Some(format!("the words after the secret in line {number} have no effect: give each secret a line of its own"))
     }
 
@@ -184,8 +185,8 @@ impl ClusterSecret {
     pub fn from_file(file: &[u8]) -> Result<ClusterSecret, TrustError> {
         const HINT: &str = "make a file with `gridkv-node secret > cluster.secret`, and copy it to every node";
         let (mut lines, mut stage) = (Vec::new(), SecretStage::Only);
-        let text = TextFile::decode(file)?.lossy();
-        for (number, line, words) in secret_lines(&text) {
+        let text = TextFile::decode(file)?;
+        for (number, line, words) in secret_lines(text.as_str()) {
             let odd = || oddity(line.as_bytes()).map(|what| format!("; it has {what}")).unwrap_or_default();
             let mut words = words.into_iter();
             if !words.next().is_some_and(|word| word.eq_ignore_ascii_case(MARK)) {

@@ -57,9 +57,9 @@ fn is_remainder(text: &str) -> bool {
 }
 
 fn blocks(file: &[u8]) -> Result<Vec<PemBlock>, TrustError> {
-    let text = TextFile::decode(file)?.lossy();
+    let text = TextFile::decode(file)?;
     let (mut found, mut open) = (Vec::new(), None::<PemBlock>);
-    for (number, whole) in (1..).zip(text.lines()) {
+    for (number, whole) in text.lines() {
         if open.is_none() && whole.trim_start_matches(is_blank).starts_with('#') {
             continue;
         }
@@ -100,8 +100,8 @@ fn binary(file: &[u8]) -> Result<Option<Vec<&[u8]>>, TrustError> {
     let is_binary = file.iter().any(|&byte| byte < b'\t');
     let all = der::elements(file).filter(|all| is_binary && all.iter().all(|one| one.tag == der::SEQUENCE));
     let Some(all) = all else {
-        // No text begins so: the second byte is not UTF-8, and no letter of Latin-1.
-        let is_cut = matches!(file, [der::SEQUENCE, 0x81..=0x83, ..]) && TextFile::decode(file).is_err();
+        // No text begins so: the second byte is not UTF-8.
+        let is_cut = matches!(file, [der::SEQUENCE, 0x81..=0x83, ..]);
         return if is_cut {
             Err(TrustError::new("the file is DER, and cut short or damaged", COPY_AGAIN))
         } else {
