@@ -2,21 +2,21 @@
 //!
 //! The exit code is 0 if it is, and 1 otherwise. Both pages answer without a password and without TLS.
 
-use std::io::{self, BufRead, BufReader, Read, Write};
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, ToSocketAddrs};
+use std::io::{self, ErrorKind, Read};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
 use std::time::Duration;
 
 use clap::{Arg, ArgMatches, Command};
 use gridkv_net::line::OneLine;
+use ureq::Agent;
+use ureq::http::{Response, StatusCode};
 
 use crate::flag::flag;
 use crate::refusal::Refusal;
 
 /// How long connecting may take, and how long the answer.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// No status line of a node is longer.
-const MAX_STATUS: u64 = 256;
-/// Most bytes that are read after it, for the reason.
+/// Most bytes that are read of a page, for the reason.
 const MAX_REASON: u64 = 8 << 10;
 
 /// The question from the command line.
@@ -53,42 +53,53 @@ pub(crate) fn run(check: &HealthCheck) -> Result<String, Refusal> {
         let refusal = Refusal::new("the node has no HTTP port to ask: `http` is `none`");
         return Err(refusal.with_hint("set GRIDKV_HTTP to an address such as 127.0.0.1:9379"));
     }
-    let (status, body) = status(&check.http, page).map_err(|error| {
-        Refusal::new(format!("no answer from {}: {error}", check.http))
+    let other_server = |answer: String| {
+        Refusal::new(format!("{} answers {answer} for {page}", check.http))
+            .with_hint("name the node's address `http`, not the one for Redis clients")
+    };
+    let response = get(&check.http, page).map_err(|error| {
+        let why = match error {
+            ureq::Error::Protocol(_) => return other_server("with something else than HTTP".to_owned()),
+            ureq::Error::Io(error) if error.kind() == ErrorKind::UnexpectedEof => "it closed the connection".to_owned(),
+            ureq::Error::Timeout(_) => "timed out".to_owned(),
+            error => error.into_io().to_string(),
+        };
+        Refusal::new(format!("no answer from {}: {why}", check.http))
             .with_hint("is the node running? If its `http` is another address, give it with --http or GRIDKV_HTTP")
     })?;
-    match status.split_whitespace().collect::<Vec<_>>()[..] {
-        ["HTTP/1.1", "200", ..] => Ok(format!("{state}\n")),
-        ["HTTP/1.1", "503", ..] if body.starts_with("not ready: ") => {
-            Err(Refusal::new(format!("the node is {}", OneLine(body.trim_end()))).with_hint("its log says more"))
+    match response.status() {
+        StatusCode::OK => Ok(format!("{state}\n")),
+        StatusCode::SERVICE_UNAVAILABLE => {
+            let body = io::read_to_string(response.into_body().into_reader().take(MAX_REASON)).unwrap_or_default();
+            Err(match body.lines().next().filter(|line| line.starts_with("not ready: ")) {
+                Some(line) => Refusal::new(format!("the node is {}", OneLine(line))).with_hint("its log says more"),
+                None => Refusal::new(format!("the node is not {state}"))
+                    .with_hint("its log and `gridkv-node admin status` say why"),
+            })
         }
-        ["HTTP/1.1", "503", ..] => Err(Refusal::new(format!("the node is not {state}"))
-            .with_hint("its log and `gridkv-node admin status` say why")),
-        _ => Err(Refusal::new(format!("{} answers {:?} for {page}", check.http, status.trim_end()))
-            .with_hint("name the node's address `http`, not the one for Redis clients")),
+        status => Err(other_server(format!("\"{status}\""))),
     }
 }
 
-/// The status line of a page and the body of a 503, from the first address of `http` that answers.
-fn status(http: &str, page: &str) -> io::Result<(String, String)> {
-    let mut stream = Err(io::Error::other("the name has no address"));
+/// A page from the first address of `http` that answers. Only the node itself counts: no proxy, and no redirect.
+fn get(http: &str, page: &str) -> Result<Response<ureq::Body>, ureq::Error> {
+    let config = Agent::config_builder()
+        .proxy(None)
+        .max_redirects(0)
+        .http_status_as_error(false)
+        .timeout_connect(Some(PATIENCE))
+        .timeout_recv_response(Some(PATIENCE))
+        .timeout_recv_body(Some(PATIENCE));
+    let (agent, mut response) = (config.build().new_agent(), Err(ureq::Error::HostNotFound));
     for address in http.to_socket_addrs()? {
-        stream = stream.or_else(|_| TcpStream::connect_timeout(&reachable(address), PATIENCE));
-    }
-    let mut stream = stream?;
-    stream.set_read_timeout(Some(PATIENCE))?;
-    stream.write_all(format!("GET {page} HTTP/1.1\r\nHost: {http}\r\nConnection: close\r\n\r\n").as_bytes())?;
-    let (mut line, mut reply) = (Vec::new(), BufReader::new(stream));
-    match reply.by_ref().take(MAX_STATUS).read_until(b'\n', &mut line) {
-        Ok(0) => Err(io::Error::other("it closed the connection")),
-        Ok(_) => {
-            let rest = reply.take(if line.starts_with(b"HTTP/1.1 503") { MAX_REASON } else { 0 }).lines();
-            let body = rest.map_while(Result::ok).skip_while(|header| !header.is_empty()).nth(1);
-            Ok((String::from_utf8_lossy(&line).into_owned(), body.unwrap_or_default()))
+        let request = agent.get(format!("http://{}{page}", reachable(address))).header("Connection", "close");
+        response = request.call();
+        // A server that has answered, if wrongly, is the one that was meant.
+        if matches!(response, Ok(_) | Err(ureq::Error::Protocol(_))) {
+            break;
         }
-        Err(error) if error.kind() == io::ErrorKind::WouldBlock => Err(io::ErrorKind::TimedOut.into()),
-        Err(error) => Err(error),
     }
+    response
 }
 
 /// Where to connect to a listener on `address`.
@@ -102,6 +113,7 @@ fn reachable(address: SocketAddr) -> SocketAddr {
 
 #[cfg(test)]
 mod tests {
+    use std::io::{BufRead, BufReader, Write};
     use std::net::TcpListener;
 
     use super::*;
@@ -127,7 +139,9 @@ mod tests {
         assert_eq!(verdict(ok, true), (Ok("alive\n".into()), "GET /healthz HTTP/1.1".into()));
         for (answer, words) in [
             ("HTTP/1.1 503 Service Unavailable\r\n\r\n", "not ready"),
-            ("-ERR 200 arguments\r\n", "-ERR 200"),
+            ("HTTP/1.1 503 No\r\nContent-Length: 16\r\n\r\nnot ready: busy\n", "is not ready: busy"),
+            ("HTTP/1.1 302 Found\r\nLocation: /healthz\r\n\r\n", "302 Found"),
+            ("-ERR 200 arguments\r\n", "something else than HTTP"),
             ("", "closed the connection"),
         ] {
             let refusal = verdict(answer, false).0.unwrap_err();

@@ -3,8 +3,8 @@
 //! Each node gets a thread that reads these keys at level `one`. Its answers may be old, so they are in no history.
 //! A node's count of hits ends with its process, so the thread also asks for that count throughout the run.
 
-use std::io::{self, Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
@@ -14,6 +14,7 @@ use super::ChaosArgs;
 use super::clients::counter_key_of;
 use super::contention::SharedRequest;
 use crate::figures::failure::RunFailure;
+use crate::servers::http::HttpLink;
 use crate::servers::link::{ServerAnswer, ServerLink};
 use crate::servers::mode::ClusterMode;
 use crate::servers::nodes::{NodeProcesses, http_beside};
@@ -110,11 +111,7 @@ fn read_rounds(node: SocketAddr, keys: &[Vec<u8>], stop: &AtomicBool) -> io::Res
 
 /// The hits of a node's current process.
 fn hits_of(node: SocketAddr) -> io::Result<u64> {
-    let (http, mut page) = (http_beside(node), String::new());
-    let mut stream = TcpStream::connect_timeout(&http, PATIENCE)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
-    stream.write_all(format!("GET /metrics HTTP/1.1\r\nHost: {http}\r\nConnection: close\r\n\r\n").as_bytes())?;
-    stream.read_to_string(&mut page)?;
+    let (_, page) = HttpLink::new(http_beside(node), PATIENCE).get("/metrics")?;
     let counts = page.lines().filter_map(|line| line.strip_prefix(HITS)?.rsplit(' ').next()?.parse::<u64>().ok());
     counts.reduce(|sum, count| sum + count).ok_or_else(|| io::ErrorKind::NotFound.into())
 }

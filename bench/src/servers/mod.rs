@@ -2,6 +2,7 @@
 
 pub(crate) mod child;
 pub(crate) mod door;
+pub(crate) mod http;
 pub(crate) mod keeping;
 pub(crate) mod link;
 pub(crate) mod mode;

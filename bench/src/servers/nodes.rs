@@ -8,7 +8,7 @@
 
 use std::fs::{self, File};
 use std::io::{Read, Seek, SeekFrom, Write};
-use std::net::{Ipv4Addr, SocketAddr, TcpStream, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
@@ -23,6 +23,7 @@ use serde_json::Value;
 use crate::figures::failure::RunFailure;
 use crate::figures::interrupt;
 use crate::servers::child::{cpu_time, find, ours};
+use crate::servers::http::HttpLink;
 use crate::servers::link::{ServerAnswer, ServerLink};
 use crate::servers::mode::{ClusterMode, Settling};
 use crate::servers::{pin, procfs};
@@ -485,23 +486,18 @@ impl NodeProcesses {
 
     /// The status code of a page, after [`NodeProcesses::serve_http`].
     pub(crate) fn http_status(&self, at: usize, page: &str) -> Option<u16> {
-        let mut head = [0; b"HTTP/1.1 200".len()];
-        self.http_get(at, page)?.read_exact(&mut head).ok()?;
-        std::str::from_utf8(&head).ok()?.split(' ').nth(1)?.parse().ok()
+        self.http_get(at, page).map(|(status, _)| status)
     }
 
-    /// The metrics page of a node, with the head of the response.
+    /// The metrics page of a node.
     pub(crate) fn metrics(&self, at: usize) -> Result<String, RunFailure> {
         self.wait(START_PATIENCE, at, "does not show its metrics", || {
-            std::io::read_to_string(self.http_get(at, "/metrics")?).ok().filter(|page| page.contains("gridkv_keys"))
+            self.http_get(at, "/metrics").map(|(_, page)| page).filter(|page| page.contains("gridkv_keys"))
         })
     }
 
-    fn http_get(&self, at: usize, page: &str) -> Option<TcpStream> {
-        let mut stream = TcpStream::connect_timeout(&http_beside(self.places[at].client), ASK_PATIENCE).ok()?;
-        stream.set_read_timeout(Some(ASK_PATIENCE)).ok()?;
-        stream.write_all(format!("GET {page} HTTP/1.0\r\n\r\n").as_bytes()).ok()?;
-        Some(stream)
+    fn http_get(&self, at: usize, page: &str) -> Option<(u16, String)> {
+        HttpLink::new(http_beside(self.places[at].client), ASK_PATIENCE).get(page).ok()
     }
 
     /// Sends a request to one node.

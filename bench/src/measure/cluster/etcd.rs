@@ -5,8 +5,7 @@
 //!   database, and keeps every revision: work that the other servers do not do.
 //! - The gateway translates JSON to gRPC inside each member. That counts as etcd's CPU time; a gRPC client saves it.
 
-use std::io::{self, BufRead, BufReader, Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::io;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -26,6 +25,7 @@ use crate::load::report::LoadReport;
 use crate::load::requests::RequestTemplates;
 use crate::load::workload::OperationKind;
 use crate::servers::child::{ChildServer, ServerRecipe, free_port};
+use crate::servers::http::HttpLink;
 use crate::servers::pin;
 use crate::servers::replies::ServerProtocol;
 use crate::servers::scratch::ScratchFolder;
@@ -36,7 +36,7 @@ const ANSWER: Duration = Duration::from_secs(10);
 
 /// The members and their clients. The files go last.
 pub(super) struct EtcdCluster {
-    clients: Vec<(Gateway, SmallRng)>,
+    clients: Vec<(HttpLink, SmallRng)>,
     members: Vec<ChildServer>,
     data: RequestTemplates,
     keys: u64,
@@ -64,22 +64,24 @@ impl EtcdCluster {
             members.push(ChildServer::spawn(&recipe, &cpus, &cpus)?);
         }
         let (keys, data) = (args.data.keys, args.data.requests(ServerProtocol::Resp, args.data.keys)?);
-        let write = |gateway: &mut Gateway, numbers: &[u64]| {
+        let write = |gateway: &HttpLink, numbers: &[u64]| {
             let (path, body) = request(&data, OperationKind::Set, numbers);
-            gateway.post(path, &body)?.map(drop).map_err(io::Error::other)
+            post(gateway, path, &body)?.map(drop).map_err(io::Error::other)
         };
         for member in &mut members {
-            let writes = |addr| write(&mut Gateway::connect(addr, Duration::from_secs(1))?, &[0]);
+            let writes = |addr| write(&HttpLink::new(addr, Duration::from_secs(1)), &[0]);
             member.wait_until(|addr| writes(addr).is_ok())?;
         }
         let mut clients = Vec::new();
         for (client, addr) in members.iter().map(|member| member.addr).cycle().take(args.clients).enumerate() {
-            let gateway = Gateway::connect(addr, ANSWER).map_err(|source| RunFailure::Connect { addr, source })?;
+            let gateway = HttpLink::new(addr, ANSWER);
+            // The first request connects.
+            write(&gateway, &[0]).map_err(|source| RunFailure::Connect { addr, source })?;
             clients.push((gateway, seeded(1, client as u64)));
         }
         for from in (0..keys).step_by(TOGETHER).take_while(|_| !interrupt::requested()) {
             let numbers: Vec<u64> = (from..keys).take(TOGETHER).collect();
-            write(&mut clients[0].0, &numbers).map_err(RunFailure::io("writing keys to etcd"))?;
+            write(&clients[0].0, &numbers).map_err(RunFailure::io("writing keys to etcd"))?;
         }
         Ok(EtcdCluster { clients, members, data, keys, _files: files })
     }
@@ -99,18 +101,18 @@ impl MeasuredCluster for EtcdCluster {
     ) -> Result<LoadReport, RunFailure> {
         let (_phase, data, keys, start) = (progress.phase(label), &self.data, self.keys, Instant::now());
         // Every request counts, also the last of each client: there are few, and all cost CPU time.
-        let work = |(gateway, random): &mut (Gateway, SmallRng)| {
+        let work = |(gateway, random): &mut (HttpLink, SmallRng)| {
             let mut report = LoadReport::new();
             while start.elapsed() < length && !interrupt::requested() {
                 // A transaction may not write a key twice.
                 let (first, count) = (random.random_range(..keys), keys.min(case.together as u64));
                 let numbers: Vec<u64> = (0..count).map(|nth| (first + nth * (keys / count)) % keys).collect();
                 let ((path, body), asked) = (request(data, case.kind, &numbers), Instant::now());
-                match gateway.post(path, &body)? {
+                match post(gateway, path, &body)? {
                     Ok(reply) => {
                         report.record(case.kind, asked.elapsed().as_nanos() as u64, count);
                         if case.kind == OperationKind::Get {
-                            report.wrong += wrong_values(data, &numbers, &reply);
+                            report.wrong += wrong_values(data, &numbers, reply.as_bytes());
                         }
                     }
                     Err(error) => report.error(error.as_bytes()),
@@ -161,83 +163,15 @@ fn wrong_values(data: &RequestTemplates, numbers: &[u64], reply: &[u8]) -> u64 {
     numbers.iter().enumerate().filter(is_wrong).count() as u64
 }
 
-/// A connection with one request at a time.
-struct Gateway(BufReader<TcpStream>);
-
-impl Gateway {
-    fn connect(addr: SocketAddr, patience: Duration) -> io::Result<Gateway> {
-        let stream = TcpStream::connect_timeout(&addr, patience)?;
-        stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(patience))?;
-        Ok(Gateway(BufReader::new(stream)))
-    }
-
-    fn post(&mut self, path: &str, body: &str) -> io::Result<Result<Vec<u8>, String>> {
-        let request = format!("POST {path} HTTP/1.1\r\nHost: etcd\r\nContent-Length: {}\r\n\r\n{body}", body.len());
-        self.0.get_mut().write_all(request.as_bytes())?;
-        response(&mut self.0)
-    }
-}
-
-/// Reads a response: its body, or its status and body as an error.
-fn response(from: &mut impl BufRead) -> io::Result<Result<Vec<u8>, String>> {
-    let (head, mut headers) = (section(from)?, [httparse::EMPTY_HEADER; 32]);
-    let mut parsed = httparse::Response::new(&mut headers);
-    parsed.parse(&head).map_err(io::Error::other)?;
-    let length = parsed.headers.iter().find(|header| header.name.eq_ignore_ascii_case("content-length"));
-    let mut body = Vec::new();
-    if let Some(length) = length {
-        let length = String::from_utf8_lossy(length.value).parse().map_err(io::Error::other)?;
-        from.by_ref().take(length).read_to_end(&mut body)?;
-    } else {
-        loop {
-            let Ok(httparse::Status::Complete((_, length))) = httparse::parse_chunk_size(&line(from)?) else {
-                return Err(io::Error::other("a response has neither a length nor chunks"));
-            };
-            from.by_ref().take(length).read_to_end(&mut body)?;
-            // The end of the chunk, or the trailers behind the last one.
-            section(from)?;
-            if length == 0 {
-                break;
-            }
-        }
-    }
-    Ok(match parsed.code.unwrap_or_default() {
-        200 => Ok(body),
-        code => Err(format!("{code} {}", String::from_utf8_lossy(&body))),
-    })
-}
-
-fn line(from: &mut impl BufRead) -> io::Result<Vec<u8>> {
-    let mut line = Vec::new();
-    match from.read_until(b'\n', &mut line)? {
-        0 => Err(io::ErrorKind::UnexpectedEof.into()),
-        _ => Ok(line),
-    }
-}
-
-/// Lines up to and including an empty one.
-fn section(from: &mut impl BufRead) -> io::Result<Vec<u8>> {
-    let mut all = Vec::new();
-    while all != b"\r\n" && !all.ends_with(b"\r\n\r\n") {
-        all.extend(line(from)?);
-    }
-    Ok(all)
+/// The body of the response, or its status and body as an error.
+fn post(gateway: &HttpLink, path: &str, body: &str) -> io::Result<Result<String, String>> {
+    let (status, body) = gateway.post(path, body)?;
+    Ok(if status == 200 { Ok(body) } else { Err(format!("{status} {body}")) })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn responses_end_by_length_or_by_chunks() {
-        let mut bytes: &[u8] = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{}\
-            HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nab\r\n1\r\nc\r\n0\r\nA: b\r\n\r\n\
-            HTTP/1.1 503 No\r\ncontent-length: 4\r\n\r\nbusy";
-        let read = [(); 3].map(|()| response(&mut bytes).unwrap());
-        assert_eq!(read, [Ok(b"{}".to_vec()), Ok(b"abc".to_vec()), Err("503 busy".into())]);
-        assert!(response(&mut bytes).is_err());
-    }
 
     #[test]
     fn each_value_that_is_read_is_checked() {
