@@ -12,7 +12,7 @@ mod plain_lua;
 use std::collections::HashSet;
 use std::fs::{self, File};
 use std::hash::{BuildHasher, RandomState};
-use std::io::{self, BufRead, BufReader, BufWriter, ErrorKind, Read, Write};
+use std::io::{self, BufReader, BufWriter, ErrorKind, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
@@ -21,7 +21,9 @@ use gridkv_engine::Millis;
 use gridkv_engine::database::Database;
 use gridkv_engine::disk::sync_directory;
 use gridkv_engine::rdb::{DumpPayload, RdbDialect, RdbWriter, WholeValue, join_parts};
-use gridkv_net::feed::{FeedReply, LibraryCodes, LoadCounts, random_seed, read_reply, shown_library};
+use gridkv_net::feed::{
+    FeedPart, FeedReply, LibraryCodes, LoadCounts, random_seed, read_part, read_reply, shown_library,
+};
 use gridkv_net::resp::encode_command;
 
 use crate::client::{self, GIVE_PASSWORD, NodeAccess, NodeStream};
@@ -345,6 +347,10 @@ impl ExportedNode<'_> {
 
     fn reply(&mut self) -> Result<FeedReply, Refusal> {
         let reply = read_reply(&mut self.stream).map_err(|error| self.access.unreachable(error))?;
+        Self::unless_error(reply)
+    }
+
+    fn unless_error(reply: FeedReply) -> Result<FeedReply, Refusal> {
         let FeedReply::Error(text) = &reply else { return Ok(reply) };
         Err(client::refused(text).with_hint(match text.split(' ').next() {
             Some("NOAUTH") => GIVE_PASSWORD,
@@ -361,12 +367,10 @@ impl ExportedNode<'_> {
 
     /// Reads the beginning of an array, and returns its length.
     fn array(&mut self) -> Result<usize, Refusal> {
-        if !matches!(self.stream.fill_buf(), Ok([b'*', ..])) {
-            return self.reply().and(Err(self.garbled()));
+        match read_part(&mut self.stream).map_err(|error| self.access.unreachable(error))? {
+            FeedPart::List(len) => Ok(len),
+            FeedPart::Scalar(reply) => Self::unless_error(reply).and(Err(self.garbled())),
         }
-        let mut line = String::new();
-        self.stream.by_ref().take(32).read_line(&mut line).map_err(|error| self.access.unreachable(error))?;
-        line[1..].trim_end().parse().map_err(|_| self.garbled())
     }
 
     fn garbled(&self) -> Refusal {

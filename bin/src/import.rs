@@ -33,7 +33,8 @@ use gridkv_engine::ledger::is_hidden;
 use gridkv_engine::rdb::{RdbEntry, RdbError, RdbFormat, RdbReader, WholeValue};
 use gridkv_engine::store::Store;
 use gridkv_net::feed::{
-    CommandFeed, FeedReply, LibraryCodes, LoadCounts, RdbLoad, has_strings_only, random_seed, read_reply, refuses_all,
+    CommandFeed, FeedPart, FeedReply, LibraryCodes, LoadCounts, RdbLoad, has_strings_only, random_seed, read_part,
+    read_reply, refuses_all,
 };
 
 use crate::backup;
@@ -613,14 +614,9 @@ impl Refusals {
 fn longest_value(node: &mut BufReader<NodeStream>) -> io::Result<usize> {
     client::send(node, &["CONFIG", "GET", "proto-max-bulk-len"])?;
     let mut found = usize::MAX;
-    if node.fill_buf()?.first() != Some(&b'*') {
-        // A user may be allowed to write and not to see the configuration.
-        read_reply(node)?;
-        return Ok(found);
-    }
-    let mut line = String::new();
-    node.read_line(&mut line)?;
-    for _ in 0..line[1..].trim().parse::<usize>().unwrap_or(0) {
+    // A user may be allowed to write and not to see the configuration.
+    let FeedPart::List(count) = read_part(node)? else { return Ok(found) };
+    for _ in 0..count {
         if let FeedReply::Value(Some(word)) = read_reply(node)? {
             found = String::from_utf8_lossy(&word).parse().unwrap_or(found);
         }

@@ -91,21 +91,6 @@ pub(crate) fn take_sized<'a>(from: &mut &'a [u8]) -> Option<&'a [u8]> {
     from.split_off(..len)
 }
 
-/// Takes a line of a RESP reply: its type, and its text.
-#[inline(always)]
-pub fn take_line<'a>(from: &mut &'a [u8]) -> Option<(u8, &'a [u8])> {
-    let len = from.iter().position(|byte| *byte == b'\r')?;
-    take_bulk(from, len)?.split_first().map(|(kind, text)| (*kind, text))
-}
-
-/// Takes so many bytes of a RESP reply, and the line end behind them.
-#[inline]
-pub fn take_bulk<'a>(from: &mut &'a [u8], len: usize) -> Option<&'a [u8]> {
-    let (bulk, rest) = from.split_at_checked(len)?;
-    *from = rest.strip_prefix(b"\r\n")?;
-    Some(bulk)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -33,6 +33,7 @@
 //! | `buffer` | how much room a buffer gets for a long value, and when its pages are touched |
 //! | `work` | where a long computation can pause |
 //! | [`rdb`] | the files of Redis and Valkey: how they are read and written |
+//! | [`resp`] | how the bytes of a reply are read |
 //! | [`reply`], [`command`] | the commands of clients, as data, and their replies |
 //! | `types` | the commands of each type, whose rows the table of [`command`] collects |
 
@@ -74,6 +75,7 @@ pub mod primary_cores;
 pub mod rdb;
 pub mod record;
 pub mod reply;
+pub mod resp;
 pub mod store;
 #[doc(hidden)]
 mod stream;

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use gridkv_net::feed::{FeedReply, read_reply};
+use gridkv_net::feed::{FeedPart, FeedReply, read_part};
 use gridkv_net::resp::encode_command;
 use gridkv_net::text;
 use gridkv_net::trust::client::{TlsStream, TrustedServers};
@@ -232,14 +232,16 @@ fn is_cluster(primary: &mut PrimaryReader) -> Result<Option<bool>, LinkError> {
     // HELLO needs no right. Its reply has lists within lists.
     primary.get_mut().send(&[b"HELLO", b"2"])?;
     let waiting = |error| LinkError::Io("waiting for an answer", error);
-    let (mut unread, mut follows_mode, mut found) = (1_u64, false, None);
+    let (mut unread, mut follows_mode, mut found) = (1_usize, false, None);
     while unread > 0 {
         unread -= 1;
-        if primary.fill_buf().map_err(waiting)?.starts_with(b"*") {
-            unread = unread.saturating_add(line(primary)?[1..].parse().unwrap_or(0));
-        } else if let FeedReply::Value(Some(word)) = read_reply(primary).map_err(waiting)? {
-            found = found.or(follows_mode.then(|| word == b"cluster"));
-            follows_mode = word == b"mode";
+        match read_part(primary).map_err(waiting)? {
+            FeedPart::List(count) => unread = unread.saturating_add(count),
+            FeedPart::Scalar(FeedReply::Value(Some(word))) => {
+                found = found.or(follows_mode.then(|| word == b"cluster"));
+                follows_mode = word == b"mode";
+            }
+            FeedPart::Scalar(_) => {}
         }
     }
     if found.is_some() {

@@ -10,11 +10,11 @@ use std::pin::Pin;
 use std::time::Instant;
 
 use bytes::Bytes;
-use gridkv_engine::coding::{take_bulk, take_line};
 use gridkv_engine::command::{self, CommandId, CommandRefusal, Flags, Property, Spec};
 use gridkv_engine::database::Database;
 use gridkv_engine::hash::KeyHash;
 use gridkv_engine::reply::LongReply;
+use gridkv_engine::resp::ReplyToken;
 use gridkv_net::frame::{Batch, FrameHead, ReplyStatus};
 use gridkv_net::mesh::CoreId;
 use gridkv_net::request::{
@@ -101,20 +101,18 @@ impl CommandReply {
 /// Takes a reply from `rest`, which is a part of `bytes`; `None` if it is cut short. An error inside a list becomes the
 /// error of the whole list.
 pub(super) fn next(bytes: &Bytes, rest: &mut &[u8]) -> Option<Result<CommandReply, Error>> {
-    let (kind, text) = take_line(rest)?;
-    let number = || std::str::from_utf8(text).ok()?.parse::<i64>().ok();
-    Some(Ok(match kind {
-        b'+' => CommandReply::Status(String::from_utf8_lossy(text).into_owned()),
-        b'-' => return Some(Err(Error::from_reply(text))),
-        b':' => CommandReply::Integer(number()?),
-        _ => match (kind, usize::try_from(number()?)) {
-            (_, Err(_)) => CommandReply::Nil,
-            (b'$', Ok(len)) => CommandReply::Value(bytes.slice_ref(take_bulk(rest, len)?)),
-            (_, Ok(len)) => {
-                let replies = (0..len).map(|_| next(bytes, rest)).collect::<Option<Vec<_>>>()?;
-                return Some(replies.into_iter().collect::<Result<_, _>>().map(CommandReply::List));
-            }
-        },
+    Some(Ok(match ReplyToken::take(rest).ok()? {
+        ReplyToken::Status(word) => CommandReply::Status(String::from_utf8_lossy(word).into_owned()),
+        ReplyToken::Error(text) => return Some(Err(Error::from_reply(text))),
+        ReplyToken::Integer(number) => CommandReply::Integer(number),
+        ReplyToken::Nil => CommandReply::Nil,
+        ReplyToken::Bulk(value) => CommandReply::Value(bytes.slice_ref(value)),
+        ReplyToken::Array(len) => {
+            let replies = (0..len).map(|_| next(bytes, rest)).collect::<Option<Vec<_>>>()?;
+            return Some(replies.into_iter().collect::<Result<_, _>>().map(CommandReply::List));
+        }
+        // RESP2 has no others.
+        _ => return None,
     }))
 }
 

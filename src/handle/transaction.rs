@@ -5,9 +5,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use gridkv_engine::coding::take_line;
 use gridkv_engine::command::{AtomicRole, CommandId};
 use gridkv_engine::database::Database;
+use gridkv_engine::resp::ReplyToken;
 use gridkv_net::request::packed::{Packer, QueuedCommand, Watched, WatchedState};
 use gridkv_net::request::{Request, TransactionPlan};
 use gridkv_net::resp::Protocol;
@@ -198,13 +198,15 @@ fn queued(db: &GridKv, words: Vec<Vec<u8>>) -> Result<QueuedCommand, Error> {
 }
 
 pub(super) fn read_exec(reply: &Bytes) -> Result<Vec<Result<CommandReply, Error>>, Error> {
-    match reply.strip_prefix(b"-").unwrap_or(reply).trim_ascii_end() {
-        b"*-1" => Err(Error::Conflict),
-        [b'*', ..] => {
-            let mut rest = &reply[..];
-            take_line(&mut rest);
-            Ok(std::iter::from_fn(|| call::next(reply, &mut rest)).collect())
-        }
+    let mut rest = &reply[..];
+    let text = match ReplyToken::take(&mut rest) {
+        Ok(ReplyToken::Nil) => return Err(Error::Conflict),
+        Ok(ReplyToken::Array(_)) => return Ok(std::iter::from_fn(|| call::next(reply, &mut rest)).collect()),
+        Ok(ReplyToken::Error(text)) => text,
+        // An error that is not encoded.
+        _ => reply.trim_ascii_end(),
+    };
+    match text {
         text if text.starts_with(b"CROSSSLOT ") => Err(Error::CrossShard),
         text => {
             Err(Error::from_reply(text.strip_prefix(b"EXECABORT Transaction discarded because of: ").unwrap_or(text)))

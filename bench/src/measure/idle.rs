@@ -18,6 +18,7 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
+use gridkv_engine::resp::{NoToken, ReplyToken};
 use serde::Serialize;
 
 use crate::figures::failure::RunFailure;
@@ -118,12 +119,12 @@ impl BlockingClient {
         core.ok_or_else(|| RunFailure::Refused { addr: self.addr, reply: format!("no core in {info:?}") })
     }
 
-    /// Sends a request and reads until the end of a line. Returns the length of the reply.
+    /// Sends a request and reads until its reply is whole. Returns the length of the reply.
     fn exchange(&mut self, request: &[u8], answer: &mut [u8]) -> Result<usize, RunFailure> {
         let mut len = 0;
         let mut exchange = || {
             self.stream.write_all(request)?;
-            while !answer[..len].ends_with(b"\r\n") {
+            while let Err(NoToken::Incomplete | NoToken::ValueLacks(_)) = ReplyToken::take(&mut &answer[..len]) {
                 match self.stream.read(&mut answer[len..]) {
                     Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
                     Ok(more) => len += more,
@@ -135,9 +136,11 @@ impl BlockingClient {
             Ok(())
         };
         exchange().map_err(RunFailure::io(format!("asking {}", self.addr)))?;
-        match answer[0] {
-            b'-' => Err(RunFailure::Refused { addr: self.addr, reply: String::from_utf8_lossy(&answer[..len]).into() }),
-            _ => Ok(len),
+        match ReplyToken::take(&mut &answer[..len]) {
+            Ok(ReplyToken::Error(_)) | Err(_) => {
+                Err(RunFailure::Refused { addr: self.addr, reply: String::from_utf8_lossy(&answer[..len]).into() })
+            }
+            Ok(_) => Ok(len),
         }
     }
 }

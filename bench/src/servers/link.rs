@@ -1,8 +1,10 @@
 //! A client connection with one request at a time: small, blocking, with a time limit for everything.
 
-use std::io::{self, BufRead, BufReader, Read, Write};
+use std::io::{self, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
+
+use gridkv_engine::resp::ReplyToken;
 
 use crate::servers::replies::{ReplyReader, ServerProtocol, ServerReply};
 
@@ -54,12 +56,7 @@ impl ServerLink {
             let mut take = |reply: ServerReply<'_>| {
                 answer = Some(match reply {
                     ServerReply::Simple | ServerReply::Aggregate | ServerReply::Scalar => ServerAnswer::Done,
-                    ServerReply::Integer(digits) => {
-                        match std::str::from_utf8(digits).ok().and_then(|text| text.parse().ok()) {
-                            Some(number) => ServerAnswer::Number(number),
-                            None => ServerAnswer::Done,
-                        }
-                    }
+                    ServerReply::Integer(number) => ServerAnswer::Number(number),
                     ServerReply::Bulk(body) => ServerAnswer::Value(body.to_vec()),
                     ServerReply::Nil => ServerAnswer::Nothing,
                     ServerReply::Error(text) => ServerAnswer::Error(String::from_utf8_lossy(text).into_owned()),
@@ -73,10 +70,11 @@ impl ServerLink {
     /// Sends a command that replies with an array, and returns the number of its elements. Closes the connection.
     pub(crate) fn count(mut self, words: &[&[u8]]) -> io::Result<u64> {
         self.send(words)?;
-        let mut line = String::new();
-        BufReader::new(self.stream).read_line(&mut line)?;
-        let count = line.trim_end().strip_prefix('*').and_then(|count| count.parse().ok());
-        count.ok_or_else(|| io::Error::other(line))
+        match ReplyToken::read(&mut BufReader::new(self.stream), &mut Vec::new(), 0)? {
+            ReplyToken::Array(count) => Ok(count as u64),
+            ReplyToken::Error(text) => Err(io::Error::other(String::from_utf8_lossy(text))),
+            _ => Err(io::Error::other("the reply is no array")),
+        }
     }
 
     fn send(&mut self, words: &[&[u8]]) -> io::Result<()> {

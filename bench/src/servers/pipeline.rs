@@ -4,6 +4,11 @@ use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
+use gridkv_engine::resp::ReplyToken;
+
+/// The longest value in a reply.
+const LONGEST_VALUE: usize = 512 << 20;
+
 /// A reply without its strings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ReplyOutline {
@@ -101,26 +106,26 @@ fn read_reply(
     let (mut missing, mut strings, mut in_array) = (1u64, 0, false);
     while missing > 0 {
         missing -= 1;
-        scratch.clear();
-        from.read_until(b'\n', scratch)?;
-        let [kind, text @ .., b'\r', b'\n'] = &scratch[..] else { return Err(io::ErrorKind::UnexpectedEof.into()) };
-        match (*kind, std::str::from_utf8(text).ok().and_then(|text| text.parse::<i64>().ok())) {
-            (b'+', _) if !in_array => return Ok(ReplyOutline::Status),
-            (b'-', _) if !in_array => return Ok(ReplyOutline::Error(String::from_utf8_lossy(text).into_owned())),
-            (b':', Some(number)) if !in_array => return Ok(ReplyOutline::Number(number)),
-            (b'+' | b':', _) if in_array => {
-                on_string(text);
+        match ReplyToken::read(from, scratch, LONGEST_VALUE)? {
+            ReplyToken::Status(_) if !in_array => return Ok(ReplyOutline::Status),
+            ReplyToken::Error(text) if !in_array => {
+                return Ok(ReplyOutline::Error(String::from_utf8_lossy(text).into_owned()));
+            }
+            ReplyToken::Integer(number) if !in_array => return Ok(ReplyOutline::Number(number)),
+            ReplyToken::Integer(number) => {
+                on_string(itoa::Buffer::new().format(number).as_bytes());
                 strings += 1;
             }
-            (b'$' | b'*', Some(-1)) => {}
-            (b'*', Some(len @ 0..)) => (missing, in_array) = (missing.saturating_add(len as u64), true),
-            (b'$', Some(len @ 0..=0x2000_0000)) => {
-                scratch.resize(len as usize + 2, 0);
-                from.read_exact(scratch)?;
-                on_string(&scratch[..len as usize]);
+            ReplyToken::Status(string) | ReplyToken::Bulk(string) => {
+                on_string(string);
                 strings += 1;
             }
-            _ => return Err(io::Error::other(format!("unexpected in a reply: {}", scratch.escape_ascii()))),
+            ReplyToken::Nil => {}
+            ReplyToken::Array(len) => (missing, in_array) = (missing.saturating_add(len as u64), true),
+            ReplyToken::Error(text) => {
+                return Err(io::Error::other(format!("an error in a reply: {}", text.escape_ascii())));
+            }
+            _ => return Err(io::Error::other("a reply is RESP3")),
         }
     }
     Ok(ReplyOutline::Strings(strings))

@@ -11,8 +11,8 @@
 use std::fmt;
 use std::str::FromStr;
 
-/// The longest header or status line.
-const MAX_LINE: usize = 64 << 10;
+use gridkv_engine::command::number::parse_i64;
+use gridkv_engine::resp::{LONGEST_REPLY_LINE, NoToken, ReplyToken};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ServerProtocol {
@@ -48,14 +48,13 @@ pub(crate) enum ServerReply<'a> {
     Simple,
     /// An error with its text.
     Error(&'a [u8]),
-    /// A number, as digits.
-    Integer(&'a [u8]),
+    Integer(i64),
     /// A value. Its body is empty unless bodies are collected.
     Bulk(&'a [u8]),
     Nil,
     /// An array, map, set or push with all its elements.
     Aggregate,
-    /// Another scalar of RESP3: double, boolean, big number, verbatim text.
+    /// Another scalar of RESP3: double, boolean, big number.
     Scalar,
 }
 
@@ -84,10 +83,9 @@ enum ReplyFront<'a> {
     Whole(ServerReply<'a>, usize),
     /// The header of an aggregate: its length, and the number of elements that follow.
     Opens(usize, u64),
-    /// A header whose body is incomplete: the lengths of both, including the line end. An error's text is never
-    /// skipped.
-    Body { header: usize, body: usize, error: bool },
-    /// The header is incomplete.
+    /// A value that lacks so many bytes, including the line end.
+    ValueLacks(usize),
+    /// A header or an error's text is incomplete.
     Incomplete,
 }
 
@@ -159,21 +157,8 @@ impl ReplyReader {
                         self.open = self.open.saturating_sub(1).saturating_add(elements);
                     }
                 }
-                ReplyFront::Body { header, body, error } => {
-                    if error || self.bodies {
-                        break;
-                    }
-                    let here = rest.len() - header;
-                    debug_assert!(here < body, "a body that is here makes a whole reply");
-                    self.skip = body - here;
-                    at = bytes.len();
-                }
-                ReplyFront::Incomplete => {
-                    if rest.len() > MAX_LINE {
-                        return Err(MalformedReply(format!("a line of more than {MAX_LINE} bytes")));
-                    }
-                    break;
-                }
+                ReplyFront::ValueLacks(missing) if !self.bodies => (self.skip, at) = (missing, bytes.len()),
+                ReplyFront::ValueLacks(_) | ReplyFront::Incomplete => break,
             }
         }
         Ok(at)
@@ -195,87 +180,45 @@ impl ReplyReader {
     }
 }
 
-fn line(bytes: &[u8]) -> Option<(&[u8], usize)> {
-    let end = memchr::memchr(b'\n', bytes)?;
-    let text = bytes[..end].strip_suffix(b"\r").unwrap_or(&bytes[..end]);
-    Some((text, end + 1))
-}
-
-/// Parses the length after a type byte; -1 is `None`.
-fn length(text: &[u8]) -> Result<Option<usize>, MalformedReply> {
-    if text == b"-1" {
-        return Ok(None);
-    }
-    if text.is_empty() || text.len() > 18 {
-        return Err(malformed(text));
-    }
-    text.iter()
-        .try_fold(0usize, |sum, digit| digit.is_ascii_digit().then(|| sum * 10 + usize::from(digit - b'0')))
-        .map(Some)
-        .ok_or_else(|| malformed(text))
-}
-
 fn malformed(text: &[u8]) -> MalformedReply {
     MalformedReply(String::from_utf8_lossy(&text[..text.len().min(80)]).into_owned())
 }
 
 #[inline]
 fn resp_front(bytes: &[u8]) -> Result<ReplyFront<'_>, MalformedReply> {
-    let Some((text, header)) = short_line(bytes) else { return Ok(ReplyFront::Incomplete) };
-    let rest = &text[1..];
-    Ok(match text[0] {
-        b'$' | b'=' | b'!' => match length(rest)? {
-            None => ReplyFront::Whole(ServerReply::Nil, header),
-            Some(len) => {
-                let body = len + 2;
-                let error = text[0] == b'!';
-                match bytes.get(header..header + body) {
-                    Some(body) if body[len..] != *b"\r\n" => return Err(malformed(&body[len..])),
-                    Some(body) if error => ReplyFront::Whole(ServerReply::Error(&body[..len]), header + len + 2),
-                    Some(body) => ReplyFront::Whole(ServerReply::Bulk(&body[..len]), header + len + 2),
-                    None => ReplyFront::Body { header, body, error },
-                }
-            }
-        },
-        b'+' => ReplyFront::Whole(ServerReply::Simple, header),
-        b'-' => ReplyFront::Whole(ServerReply::Error(rest), header),
-        b':' => ReplyFront::Whole(ServerReply::Integer(rest), header),
-        b'_' => ReplyFront::Whole(ServerReply::Nil, header),
-        b',' | b'#' | b'(' => ReplyFront::Whole(ServerReply::Scalar, header),
-        b'*' | b'~' | b'>' => match length(rest)? {
-            None => ReplyFront::Whole(ServerReply::Nil, header),
-            Some(len) => ReplyFront::Opens(header, len as u64),
-        },
-        b'%' => match length(rest)? {
-            None => return Err(malformed(text)),
-            Some(len) => ReplyFront::Opens(header, 2 * len as u64),
-        },
-        _ => return Err(malformed(text)),
-    })
-}
-
-/// The first line, never empty. Headers are short, so a plain loop is faster than a vector search.
-#[inline]
-fn short_line(bytes: &[u8]) -> Option<(&[u8], usize)> {
-    let near = bytes.len().min(12);
-    let (text, len) = match bytes[..near].iter().position(|&b| b == b'\n') {
-        Some(end) => (bytes[..end].strip_suffix(b"\r").unwrap_or(&bytes[..end]), end + 1),
-        None => line(bytes)?,
+    let mut rest = bytes;
+    let token = match ReplyToken::take(&mut rest) {
+        Ok(token) => token,
+        Err(NoToken::Incomplete) => return Ok(ReplyFront::Incomplete),
+        Err(NoToken::ValueLacks(missing)) => return Ok(ReplyFront::ValueLacks(missing)),
+        Err(NoToken::Malformed) => return Err(malformed(bytes)),
     };
-    // An empty line is returned as a line break, which is no valid type byte.
-    Some(if text.is_empty() { (b"\n", len) } else { (text, len) })
+    let len = bytes.len() - rest.len();
+    let reply = match token {
+        ReplyToken::Bulk(body) | ReplyToken::Verbatim(body) => ServerReply::Bulk(body),
+        ReplyToken::Status(_) => ServerReply::Simple,
+        ReplyToken::Error(text) => ServerReply::Error(text),
+        ReplyToken::Integer(number) => ServerReply::Integer(number),
+        ReplyToken::Nil | ReplyToken::Null => ServerReply::Nil,
+        ReplyToken::Double(_) | ReplyToken::Boolean(_) | ReplyToken::BigNumber(_) => ServerReply::Scalar,
+        aggregate => return Ok(ReplyFront::Opens(len, aggregate.elements() as u64)),
+    };
+    Ok(ReplyFront::Whole(reply, len))
 }
 
 fn memcached_front(bytes: &[u8]) -> Result<ReplyFront<'_>, MalformedReply> {
-    let Some((text, header)) = line(bytes) else { return Ok(ReplyFront::Incomplete) };
+    let Some(end) = memchr::memchr(b'\n', bytes) else {
+        return if bytes.len() > LONGEST_REPLY_LINE { Err(malformed(bytes)) } else { Ok(ReplyFront::Incomplete) };
+    };
+    let (text, header) = (bytes[..end].strip_suffix(b"\r").unwrap_or(&bytes[..end]), end + 1);
     if text.starts_with(b"VALUE ") {
-        let len = text.split(|&b| b == b' ').nth(3).ok_or_else(|| malformed(text))?;
-        let len = length(len)?.ok_or_else(|| malformed(text))?;
+        let len = text.split(|&b| b == b' ').nth(3).and_then(|len| u32::try_from(parse_i64(len)?).ok());
+        let len = len.ok_or_else(|| malformed(text))? as usize;
         let body = len + b"\r\nEND\r\n".len();
         return Ok(match bytes.get(header..header + body) {
             Some(body) if body[len..] != *b"\r\nEND\r\n" => return Err(malformed(&body[len..])),
             Some(value) => ReplyFront::Whole(ServerReply::Bulk(&value[..len]), header + body),
-            None => ReplyFront::Body { header, body, error: false },
+            None => ReplyFront::ValueLacks(header + body - bytes.len()),
         });
     }
     Ok(match text {
@@ -302,7 +245,7 @@ mod tests {
                     ServerReply::Bulk(body) if bodies => format!("bulk {}", String::from_utf8_lossy(body)),
                     ServerReply::Bulk(_) => "bulk".into(),
                     ServerReply::Error(text) => format!("error {}", String::from_utf8_lossy(text)),
-                    ServerReply::Integer(digits) => format!("integer {}", String::from_utf8_lossy(digits)),
+                    ServerReply::Integer(number) => format!("integer {number}"),
                     other => format!("{other:?}"),
                 });
             })?;

@@ -1,10 +1,11 @@
 //! Commands and replies of RESP2, as the tools write and read them. Pure, but for reading from a buffer.
 
 use std::fmt;
-use std::io::{self, BufRead, ErrorKind, Read};
+use std::io::{self, BufRead, ErrorKind};
 use std::str::FromStr;
 
-const LONGEST_LINE: u64 = 64 << 10;
+use gridkv_engine::resp::ReplyToken;
+
 const DEEPEST: usize = 16;
 /// Bytes of a key that a message shows.
 const SHOWN: usize = 200;
@@ -51,27 +52,18 @@ impl ServerReply {
         Self::read_nested(from, &mut Vec::new(), 0)
     }
 
-    fn read_nested(from: &mut impl BufRead, line: &mut Vec<u8>, depth: usize) -> io::Result<ServerReply> {
-        let closed = || io::Error::new(ErrorKind::UnexpectedEof, "the connection was closed");
-        let foreign = || io::Error::new(ErrorKind::InvalidData, "its reply is not in the protocol of Redis");
-        line.clear();
-        from.take(LONGEST_LINE).read_until(b'\n', line)?;
-        let [kind, rest @ .., b'\r', b'\n'] = &line[..] else { return Err(closed()) };
-        Ok(match (kind, str::from_utf8(rest).ok().and_then(|text| text.parse().ok())) {
-            (b'+', _) => Self::Text(rest.to_vec()),
-            (b'-', _) => Self::Error(String::from_utf8_lossy(rest).into_owned()),
-            (b':', Some(number)) => Self::Number(number),
-            (b'$' | b'*', Some(-1)) => Self::Null,
-            (b'$', Some(len @ 0..)) => {
-                let mut text = Vec::with_capacity(len.min(1 << 20) as usize);
-                from.take(len as u64).read_to_end(&mut text)?;
-                from.read_exact(&mut [0; 2]).map_err(|_| closed())?;
-                Self::Text(text)
+    fn read_nested(from: &mut impl BufRead, buffer: &mut Vec<u8>, depth: usize) -> io::Result<ServerReply> {
+        // The dump of a collection has no limit.
+        Ok(match ReplyToken::read(from, buffer, usize::MAX)? {
+            ReplyToken::Status(word) => Self::Text(word.to_vec()),
+            ReplyToken::Error(text) => Self::Error(String::from_utf8_lossy(text).into_owned()),
+            ReplyToken::Integer(number) => Self::Number(number),
+            ReplyToken::Nil => Self::Null,
+            ReplyToken::Bulk(_) => Self::Text(std::mem::take(buffer)),
+            ReplyToken::Array(len) if depth < DEEPEST => {
+                Self::Array((0..len).map(|_| Self::read_nested(from, buffer, depth + 1)).collect::<Result<_, _>>()?)
             }
-            (b'*', Some(len @ 0..)) if depth < DEEPEST => {
-                Self::Array((0..len).map(|_| Self::read_nested(from, line, depth + 1)).collect::<Result<_, _>>()?)
-            }
-            _ => return Err(foreign()),
+            _ => return Err(io::Error::new(ErrorKind::InvalidData, "its reply is RESP3, or is nested too deeply")),
         })
     }
 
@@ -161,7 +153,7 @@ impl ServerCommand {
 
     /// Whether it has this name.
     pub(crate) fn is(&self, name: &str) -> bool {
-        self.bytes.split(|byte| *byte == b'\n').nth(2).is_some_and(|word| word.trim_ascii_end() == name.as_bytes())
+        ReplyToken::all(&self.bytes).nth(1) == Some(ReplyToken::Bulk(name.as_bytes()))
     }
 
     #[cfg(test)]

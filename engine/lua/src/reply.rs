@@ -5,8 +5,7 @@
 use std::ffi::CStr;
 
 use bstr::ByteSlice;
-use gridkv_engine::coding::{take_bulk, take_line};
-use gridkv_engine::command::number::parse_i64;
+use gridkv_engine::resp::ReplyToken;
 use mlua::{Error, Result};
 
 use crate::binding::{LuaCall, LuaItem};
@@ -29,32 +28,30 @@ struct ReplyToLua<'a> {
 impl ReplyToLua<'_> {
     fn value(&mut self, call: &mut LuaCall, depth: usize) -> Result<()> {
         call.state().budget.spend(1)?;
-        let (kind, line) = take_line(&mut self.rest).filter(|_| depth <= MOST_REPLY_DEPTH).ok_or_else(unreadable)?;
-        let count = || parse_i64(line).and_then(|count| usize::try_from(count).ok()).ok_or_else(unreadable);
-        match kind {
-            b':' => call.push(LuaItem::Number(parse_i64(line).ok_or_else(unreadable)? as f64))?,
-            b'$' | b'*' if line == b"-1" => call.push(LuaItem::Boolean(false))?,
-            b'$' => call.push(LuaItem::String(take_bulk(&mut self.rest, count()?).ok_or_else(unreadable)?))?,
-            b'*' => self.array(call, count()?, depth)?,
-            b'_' => call.push(LuaItem::Nil)?,
-            b'#' => call.push(LuaItem::Boolean(line == b"t"))?,
-            b'+' => call.push_tagged(c"ok", LuaItem::String(line))?,
-            b'-' => call.push_tagged(c"err", LuaItem::String(line))?,
-            b',' => {
-                let number = line.to_str().ok().and_then(|text| text.parse().ok());
+        match ReplyToken::take(&mut self.rest).ok().filter(|_| depth <= MOST_REPLY_DEPTH).ok_or_else(unreadable)? {
+            ReplyToken::Integer(number) => call.push(LuaItem::Number(number as f64))?,
+            ReplyToken::Nil => call.push(LuaItem::Boolean(false))?,
+            ReplyToken::Bulk(value) => call.push(LuaItem::String(value))?,
+            ReplyToken::Array(count) => self.array(call, count, depth)?,
+            ReplyToken::Null => call.push(LuaItem::Nil)?,
+            ReplyToken::Boolean(is_so) => call.push(LuaItem::Boolean(is_so))?,
+            ReplyToken::Status(word) => call.push_tagged(c"ok", LuaItem::String(word))?,
+            ReplyToken::Error(text) => call.push_tagged(c"err", LuaItem::String(text))?,
+            ReplyToken::Double(digits) => {
+                let number = digits.to_str().ok().and_then(|text| text.parse().ok());
                 call.push_tagged(c"double", LuaItem::Number(number.ok_or_else(unreadable)?))?;
             }
-            b'(' => call.push_tagged(c"big_number", LuaItem::String(line))?,
-            b'=' => self.verbatim(call, count()?)?,
-            b'%' => self.keyed(call, c"map", count()?, depth)?,
-            b'~' => self.keyed(call, c"set", count()?, depth)?,
+            ReplyToken::BigNumber(digits) => call.push_tagged(c"big_number", LuaItem::String(digits))?,
+            ReplyToken::Verbatim(text) => push_verbatim(call, text)?,
+            ReplyToken::Map(count) => self.keyed(call, c"map", count, depth)?,
+            ReplyToken::Set(count) => self.keyed(call, c"set", count, depth)?,
             // Scripts do not see attributes.
-            b'|' => {
-                self.keyed(call, c"map", count()?, depth)?;
+            ReplyToken::Attributes(count) => {
+                self.keyed(call, c"map", count, depth)?;
                 call.truncate(call.len() - 1);
                 self.value(call, depth + 1)?;
             }
-            _ => return Err(unreadable()),
+            ReplyToken::Push(_) => return Err(unreadable()),
         }
         Ok(())
     }
@@ -81,17 +78,16 @@ impl ReplyToLua<'_> {
         }
         call.set_field(tagged, tag)
     }
+}
 
-    fn verbatim(&mut self, call: &mut LuaCall, length: usize) -> Result<()> {
-        let (format, text) =
-            take_bulk(&mut self.rest, length).and_then(|line| line.split_once_str(":")).ok_or_else(unreadable)?;
-        let (tagged, parts) = (call.push_table(0, 1)?, call.push_table(0, 2)?);
-        for (name, part) in [(c"format", format), (c"string", text)] {
-            call.push(LuaItem::String(part))?;
-            call.set_field(parts, name)?;
-        }
-        call.set_field(tagged, c"verbatim_string")
+fn push_verbatim(call: &mut LuaCall, verbatim: &[u8]) -> Result<()> {
+    let (format, text) = verbatim.split_once_str(":").ok_or_else(unreadable)?;
+    let (tagged, parts) = (call.push_table(0, 1)?, call.push_table(0, 2)?);
+    for (name, part) in [(c"format", format), (c"string", text)] {
+        call.push(LuaItem::String(part))?;
+        call.set_field(parts, name)?;
     }
+    call.set_field(tagged, c"verbatim_string")
 }
 
 #[cold]

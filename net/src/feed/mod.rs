@@ -18,6 +18,8 @@ use std::io::{self, BufRead, BufReader, BufWriter, ErrorKind, Read, Write};
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 use std::thread::{self, JoinHandle};
 
+use gridkv_engine::resp::ReplyToken;
+
 pub use libraries::{LibraryChange, LibraryCodes, has_no_functions, shown_library};
 pub use load::{LoadCounts, RdbLoad, has_strings_only, random_seed};
 
@@ -26,7 +28,7 @@ const WINDOW: usize = 4096;
 /// Bytes that are written to the socket at once.
 const BUFFER: usize = 64 << 10;
 /// Longest value in a reply.
-const LONGEST_VALUE: u64 = 512 << 20;
+const LONGEST_VALUE: usize = 512 << 20;
 
 /// The reply to one command.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -150,55 +152,44 @@ fn take_replies<T>(
 /// # Errors
 /// The connection has ended, or this is no reply of a command that a feed sends.
 pub fn read_reply(from: &mut impl BufRead) -> io::Result<FeedReply> {
-    let first = loop {
-        match from.fill_buf() {
-            // A socket with a timeout fails so when its process is stopped and continued.
-            Err(error) if error.kind() == ErrorKind::Interrupted => {}
-            bytes => break bytes?.first().copied(),
-        }
-    };
-    if first != Some(b'*') {
-        return read_plain(from);
+    match read_part(from)? {
+        FeedPart::Scalar(reply) => Ok(reply),
+        FeedPart::List(count) => (0..count).try_fold(FeedReply::Done, |reply, _| match (reply, read_part(from)?) {
+            (_, FeedPart::List(_)) => Err(unexpected("a list in a list")),
+            (FeedReply::Done, FeedPart::Scalar(error @ FeedReply::Error(_))) => Ok(error),
+            (reply, _) => Ok(reply),
+        }),
     }
-    let mut line = Vec::new();
-    from.by_ref().take(32).read_until(b'\n', &mut line)?;
-    let count = line.strip_suffix(b"\r\n").and_then(|line| std::str::from_utf8(&line[1..]).ok()?.parse::<i64>().ok());
-    let count =
-        count.ok_or_else(|| io::Error::new(ErrorKind::InvalidData, "the server answers with a list without length"))?;
-    (0..count).try_fold(FeedReply::Done, |reply, _| match (reply, read_plain(from)?) {
-        (FeedReply::Done, error @ FeedReply::Error(_)) => Ok(error),
-        (reply, _) => Ok(reply),
-    })
 }
 
-/// Reads one reply that is no list.
-fn read_plain(from: &mut impl BufRead) -> io::Result<FeedReply> {
-    let wrong = |line: &[u8]| {
-        let shown = String::from_utf8_lossy(&line[..line.len().min(80)]).into_owned();
-        io::Error::new(ErrorKind::InvalidData, format!("the server answers with {shown:?}, which is no reply"))
-    };
-    let mut line = Vec::new();
-    from.by_ref().take(64 << 10).read_until(b'\n', &mut line)?;
-    let Some(text) = line.strip_suffix(b"\r\n").and_then(|line| line.get(1..)) else {
-        return Err(if line.is_empty() { ErrorKind::UnexpectedEof.into() } else { wrong(&line) });
-    };
-    let number = || std::str::from_utf8(text).ok()?.parse::<i64>().ok();
-    Ok(match (line[0], number()) {
-        (b'+', _) => FeedReply::Done,
-        (b'-', _) => FeedReply::Error(String::from_utf8_lossy(text).into_owned()),
-        (b':', Some(number)) => FeedReply::Number(number),
-        (b'$', Some(-1)) => FeedReply::Value(None),
-        (b'$', Some(len)) if (0..=LONGEST_VALUE as i64).contains(&len) => {
-            let mut value = Vec::new();
-            from.by_ref().take(len as u64 + 2).read_to_end(&mut value)?;
-            if value.len() < len as usize + 2 {
-                return Err(ErrorKind::UnexpectedEof.into());
-            }
-            value.truncate(len as usize);
-            FeedReply::Value(Some(value))
-        }
-        _ => return Err(wrong(&line)),
-    })
+/// A reply that is no list, or the beginning of a list.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum FeedPart {
+    /// A whole reply, or an item of a list.
+    Scalar(FeedReply),
+    /// So many items follow.
+    List(usize),
+}
+
+/// Reads one part of a reply, for a caller that needs the items of a list.
+///
+/// # Errors
+/// The connection has ended, or this is not RESP2.
+pub fn read_part(from: &mut impl BufRead) -> io::Result<FeedPart> {
+    let mut buffer = Vec::new();
+    Ok(FeedPart::Scalar(match ReplyToken::read(from, &mut buffer, LONGEST_VALUE)? {
+        ReplyToken::Array(count) => return Ok(FeedPart::List(count)),
+        ReplyToken::Status(_) => FeedReply::Done,
+        ReplyToken::Error(text) => FeedReply::Error(String::from_utf8_lossy(text).into_owned()),
+        ReplyToken::Integer(number) => FeedReply::Number(number),
+        ReplyToken::Nil => FeedReply::Value(None),
+        ReplyToken::Bulk(_) => FeedReply::Value(Some(buffer)),
+        _ => return Err(unexpected("RESP3")),
+    }))
+}
+
+fn unexpected(what: &str) -> io::Error {
+    io::Error::new(ErrorKind::InvalidData, format!("the server answers with {what}, which was not asked for"))
 }
 
 #[cfg(test)]

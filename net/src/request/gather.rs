@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use gridkv_engine::command::{Merge, Spec};
 use gridkv_engine::reply::Reply;
+use gridkv_engine::resp::ReplyToken;
 
 use crate::frame::ReplyStatus;
 use crate::resp::{Protocol, Writer};
@@ -165,11 +166,11 @@ impl Gathering {
                 writer.array(self.order.len());
                 out.reserve(self.held_bytes());
                 // Each part is an array of its own. Its elements are sorted into the order of the keys.
-                let mut rest: Vec<&[u8]> = self.parts.iter().map(|part| after_line(part)).collect();
+                let mut rest: Vec<&[u8]> = self.parts.iter().map(|part| behind_token(part)).collect();
                 for &core in &self.order {
                     let part = &mut rest[usize::from(core)];
-                    let (element, behind) = part.split_at(element_len(part));
-                    out.extend_from_slice(element);
+                    let behind = behind_token(part);
+                    out.extend_from_slice(&part[..part.len() - behind.len()]);
                     *part = behind;
                 }
             }
@@ -186,23 +187,10 @@ fn is_unknown(line: &[u8]) -> bool {
     line.starts_with(b"-UNKNOWN ")
 }
 
-/// The bytes after the first line.
-fn after_line(bytes: &[u8]) -> &[u8] {
-    memchr::memchr(b'\n', bytes).map_or(&[], |end| &bytes[end + 1..])
-}
-
-/// Length of the first element, a byte string or null, of an encoded array.
-fn element_len(bytes: &[u8]) -> usize {
-    let Some(line) = memchr::memchr(b'\n', bytes).map(|end| end + 1) else { return bytes.len() };
-    let digits = bytes.get(1..line.saturating_sub(2)).unwrap_or_default();
-    match bytes[0] {
-        b'$' if digits != b"-1" => {
-            // Another node may have written the digits.
-            let len = digits.iter().fold(0usize, |n, digit| n.saturating_mul(10).saturating_add((digit & 15).into()));
-            len.saturating_add(line + 2).min(bytes.len())
-        }
-        _ => line,
-    }
+/// The bytes behind the first token. None are if another node has sent something else.
+#[inline]
+fn behind_token(mut bytes: &[u8]) -> &[u8] {
+    if ReplyToken::take(&mut bytes).is_ok() { bytes } else { &[] }
 }
 
 #[cfg(test)]

@@ -6,20 +6,15 @@
 //!
 //! A wrong guess costs a needless lock, and changes no result. Not here: how many keys are guessed (`values`).
 
+use gridkv_engine::resp::ReplyToken;
+
 /// Longer names and elements are not looked at.
 const LONGEST_NAME: usize = 256;
 
 /// The strings of a reply, also those of nested ones.
-pub(super) fn elements_of(mut reply: &[u8]) -> Vec<&[u8]> {
-    let mut elements = Vec::new();
-    while let Some(end) = reply.iter().position(|byte| *byte == b'\n') {
-        let (line, rest) = reply.split_at(end + 1);
-        let len = line.strip_prefix(b"$").and_then(|len| str::from_utf8(len).ok()?.trim_end().parse::<usize>().ok());
-        let element = len.and_then(|len| rest.get(..len));
-        reply = element.map_or(rest, |element| rest.get(element.len() + 2..).unwrap_or_default());
-        elements.extend(element);
-    }
-    elements
+pub(super) fn elements_of(reply: &[u8]) -> Vec<&[u8]> {
+    let string = |token| if let ReplyToken::Bulk(string) = token { Some(string) } else { None };
+    ReplyToken::all(reply).filter_map(string).collect()
 }
 
 /// Where an element is a part of a name; the last such place. It is no part of a longer number.

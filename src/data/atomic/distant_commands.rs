@@ -11,6 +11,7 @@
 use gridkv_engine::command::blocking::BlockingCommand;
 use gridkv_engine::command::{self, Flags, Property, Spec};
 use gridkv_engine::reply::Reply;
+use gridkv_engine::resp::ReplyToken;
 use gridkv_net::resp::{Protocol, Writer};
 
 use super::lent::LentRun;
@@ -140,14 +141,15 @@ impl<'h> WorkReach<'_, 'h> {
         };
         let (member, probe) = (args.get(3).copied().filter(|_| spec.group == "set"), run(length, args[2], None));
         let taken = if probe.starts_with(b"-") { probe } else { run(pop, args[1], member) };
-        let item = || {
-            let (head, rest) = taken.split_at(taken.iter().position(|byte| *byte == b'\n')? + 1);
-            rest.strip_suffix(b"\r\n").filter(|_| head.starts_with(b"$"))
+        let element = match ReplyToken::take(&mut &taken[..]) {
+            Ok(ReplyToken::Integer(1)) => member,
+            Ok(ReplyToken::Bulk(item)) => Some(item),
+            _ => None,
         };
-        if let Some(element) = member.filter(|_| taken == b":1\r\n").or_else(item)
-            && let [b'-', text @ ..] = &run(push, args[2], Some(element))[..]
+        if let Some(element) = element
+            && let Ok(ReplyToken::Error(text)) = ReplyToken::take(&mut &run(push, args[2], Some(element))[..])
         {
-            return Err(WorkHalt::refused(String::from_utf8_lossy(text.trim_ascii_end())));
+            return Err(WorkHalt::refused(String::from_utf8_lossy(text)));
         }
         out.extend_from_slice(&taken);
         Ok(())

@@ -2,9 +2,8 @@
 
 use std::sync::Arc;
 
-use gridkv_engine::coding::{take_bulk, take_line};
-use gridkv_engine::command::number::parse_i64;
 use gridkv_engine::reply::Reply;
+use gridkv_engine::resp::{ReplyToken, is_null};
 use gridkv_net::budget::{ClientBudget, FREE_BYTES, Reservation};
 use gridkv_net::resp::{Protocol, Writer};
 
@@ -17,13 +16,10 @@ pub(crate) struct AttemptReply {
     memory: Reservation,
 }
 
-/// The type of the first part, its line, and what follows.
-fn first_line(mut bytes: &[u8]) -> Option<(u8, &[u8], &[u8])> {
-    take_line(&mut bytes).map(|(kind, line)| (kind, line, bytes))
-}
-
-fn length(line: &[u8]) -> Option<usize> {
-    u32::try_from(parse_i64(line)?).ok().map(|len| len as usize)
+/// The number of streams in a reply, and their bytes.
+fn streams_of(mut bytes: &[u8]) -> Option<(usize, &[u8])> {
+    let (ReplyToken::Array(count) | ReplyToken::Map(count)) = ReplyToken::take(&mut bytes).ok()? else { return None };
+    Some((count, bytes))
 }
 
 impl AttemptReply {
@@ -56,19 +52,19 @@ impl AttemptReply {
         if replies.len() <= 1 {
             return replies.pop();
         }
-        let parts = || replies.iter().filter_map(|reply| first_line(&reply.bytes));
-        let streams: usize = parts().filter_map(|(_, line, _)| length(line)).sum();
-        let mut bytes = format!("{}{streams}\r\n", char::from(parts().next()?.0)).into_bytes();
-        parts().for_each(|(.., streams)| bytes.extend_from_slice(streams));
+        let parts = || replies.iter().filter_map(|reply| streams_of(&reply.bytes));
+        let count = parts().fold(0, |sum: usize, (count, _)| sum.saturating_add(count));
+        let mut bytes = format!("{}{count}\r\n", char::from(*replies[0].bytes.first()?)).into_bytes();
+        parts().for_each(|(_, streams)| bytes.extend_from_slice(streams));
         Some(AttemptReply::new(bytes, budget))
     }
 
     pub(crate) fn is_zero(&self) -> bool {
-        self.bytes == b":0\r\n"
+        ReplyToken::take(&mut &self.bytes[..]) == Ok(ReplyToken::Integer(0))
     }
 
     pub(crate) fn is_null(&self) -> bool {
-        matches!(&self.bytes[..], b"*-1\r\n" | b"$-1\r\n" | b"_\r\n")
+        is_null(&self.bytes)
     }
 
     pub(crate) fn error_text(&self) -> Option<&[u8]> {
@@ -87,15 +83,9 @@ impl AttemptReply {
 
     /// Its strings and scores, whatever arrays they are in.
     pub(crate) fn strings(&self) -> impl Iterator<Item = &[u8]> {
-        let mut left = &self.bytes[..];
-        std::iter::from_fn(move || {
-            loop {
-                match take_line(&mut left)? {
-                    (b',', score) => return Some(score),
-                    (b'$', len) => return take_bulk(&mut left, length(len)?),
-                    _ => {}
-                }
-            }
+        ReplyToken::all(&self.bytes).filter_map(|token| match token {
+            ReplyToken::Double(string) | ReplyToken::Bulk(string) => Some(string),
+            _ => None,
         })
     }
 }

@@ -245,7 +245,7 @@ impl<'a> RunExecution<'a> {
         }
         let may_wait = |spec: &Spec, args| spec.awaits_keys() && blocking::may_wait(spec, args);
         let must_wait = matches!(request, Request::Command(spec, args, _) if may_wait(spec, args))
-            && matches!(&self.reply[start..], b"*-1\r\n" | b"$-1\r\n" | b"_\r\n");
+            && gridkv_engine::resp::is_null(&self.reply[start..]);
         if must_wait || !fits && (is_read || is_tried) {
             self.is_cramped = is_cramped;
             self.reply.truncate(before);
