@@ -17,10 +17,9 @@ use std::{fmt, io};
 
 use gridkv_engine::disk::DiskError;
 use gridkv_engine::store::StoreError;
+pub(crate) use gridkv_net::errors::PANIC_REPLY;
+use gridkv_net::errors::{ErrorCause, ErrorCode};
 use gridkv_net::ring::RingError;
-
-/// Error reply to a request that panicked.
-pub(crate) const PANIC_REPLY: &str = "ERR internal error: this request panicked and was abandoned; the node goes on";
 
 /// Why a request to a node, or its start, failed.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
@@ -165,16 +164,19 @@ impl Error {
 
     /// Converts an error reply; `bytes` is its text with the prefix.
     pub(crate) fn from_reply(bytes: &[u8]) -> Error {
-        if bytes.starts_with(b"OOM ") {
-            Error::OutOfMemory
-        } else if bytes.starts_with(b"WRONGTYPE Operation ") || bytes.starts_with(b"WRONGTYPE Existing key ") {
-            Error::WrongType
-        } else if bytes == PANIC_REPLY.as_bytes() {
-            Error::Panicked
-        } else {
-            let text = String::from_utf8_lossy(bytes).into_owned();
-            if bytes.starts_with(b"UNKNOWN ") { Error::Unknown(text) } else { Error::Reply(text) }
+        let text = || String::from_utf8_lossy(bytes).into_owned();
+        match (ErrorCode::of(bytes), ErrorCause::of(bytes)) {
+            (ErrorCode::OutOfMemory, _) => Error::OutOfMemory,
+            (ErrorCode::Unknown, _) => Error::Unknown(text()),
+            (_, ErrorCause::TypeOfKey) => Error::WrongType,
+            (_, ErrorCause::Panic) => Error::Panicked,
+            _ => Error::Reply(text()),
         }
+    }
+
+    /// The code of an error reply that has no variant of its own.
+    pub(crate) fn code(&self) -> Option<ErrorCode> {
+        if let Error::Reply(text) = self { Some(ErrorCode::of(text)) } else { None }
     }
 }
 

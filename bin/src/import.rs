@@ -33,8 +33,8 @@ use gridkv_engine::ledger::is_hidden;
 use gridkv_engine::rdb::{RdbEntry, RdbError, RdbFormat, RdbReader, WholeValue};
 use gridkv_engine::store::Store;
 use gridkv_net::feed::{
-    CommandFeed, FeedPart, FeedReply, LibraryCodes, LoadCounts, RdbLoad, has_strings_only, random_seed, read_part,
-    read_reply, refuses_all,
+    CommandFeed, FeedPart, FeedRefusal, FeedReply, LibraryCodes, LoadCounts, RdbLoad, random_seed, read_part,
+    read_reply,
 };
 
 use crate::backup;
@@ -595,11 +595,11 @@ impl Refusals {
         for (key, reply) in refused.try_iter() {
             *counts.of(key.is_collection) -= 1;
             match reply {
-                FeedReply::Error(text) if has_strings_only(&text) => {
+                FeedReply::Error(text) if FeedRefusal::of(&text) == FeedRefusal::StringsOnly => {
                     counts.leave_out("collections, because the node stores strings only");
                 }
                 FeedReply::Error(text) => {
-                    is_general |= refuses_all(&text);
+                    is_general |= FeedRefusal::of(&text) == FeedRefusal::OfNode;
                     self.count += 1;
                     self.first.get_or_insert((String::from_utf8_lossy(&key.shown).into_owned(), text));
                 }

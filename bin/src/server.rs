@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::io::{self, BufReader, ErrorKind, Write};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use gridkv_net::feed::FeedRefusal;
 use gridkv_net::feed::FeedReply;
 use gridkv_net::line::OneLine;
 
@@ -328,7 +329,7 @@ impl ServerLink {
         let text = |library: &ServerReply, name| Some(library.field(name)?.text()?.to_vec());
         let library = |it| text(it, "library_name").zip(text(it, "library_code"));
         match reply.error() {
-            Some(error) if gridkv_net::feed::has_no_functions(error) => Ok(ServerLibraries::new()),
+            Some(error) if FeedRefusal::of(error) == FeedRefusal::NoSuchCommand => Ok(ServerLibraries::new()),
             Some(error) => Err(self.refused(error)),
             None => reply.items().and_then(|all| all.iter().map(library).collect()).ok_or_else(|| self.garbled()),
         }

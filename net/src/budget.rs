@@ -22,11 +22,10 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
+use crate::errors::{HELD_BY_OTHERS, NO_ROOM};
+
 /// A request or a reply of up to this size needs no grant. It is counted with its holder afterwards.
 pub const FREE_BYTES: usize = 4 << 10;
-/// How the error of [`ClientBudget::refusal`] begins.
-pub const NO_ROOM: &str = "OOM the request and its reply need";
-const HELD_BY_OTHERS: &str = "and other clients hold too much";
 /// A holder of up to this much may use the whole budget.
 pub(crate) const LITTLE: usize = 128 << 10;
 
@@ -248,13 +247,6 @@ impl ClientBudget {
 
     fn sum(&self, is_beyond: bool) -> &AtomicUsize {
         if is_beyond { &self.beyond } else { &self.used }
-    }
-
-    /// Whether an encoded reply is a [`ClientBudget::refusal`] that may pass when other clients hold less.
-    pub fn blames_others(reply: &[u8]) -> bool {
-        reply.strip_prefix(b"-").is_some_and(|text| {
-            text.starts_with(NO_ROOM.as_bytes()) && memchr::memmem::find(text, HELD_BY_OTHERS.as_bytes()).is_some()
-        })
     }
 
     /// The error for a request that gets no room.

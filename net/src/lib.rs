@@ -9,6 +9,7 @@
 //! | module | decides |
 //! |---|---|
 //! | [`budget`] | how much memory all clients of a node may take together |
+//! | [`errors`] | which type an error has that is a reply already |
 //! | [`feed`] | how many commands are sent to a node at once, from outside |
 //! | [`frame`] | how a request or reply between cores is laid out, read in place |
 //! | [`gossip`] | datagrams between nodes: one socket, bounded, never fatal |
@@ -26,12 +27,13 @@
 //! | [`signal`] | when a sleeping core is woken |
 //! | [`sleeper`] | how a core waits, and what ends the wait |
 //! | [`system`] | what takes the place of Linux's own calls on other systems |
-//! | [`text`] | how the text files that people write are read, whatever saved them |
+//! | [`text`] | how the text files that people write are read |
 //! | [`transport`] | what carries the bytes of a link: the trait, and those that are built in |
 //! | [`trust`] | the cluster's secret: who is a node, and what certificate clients see |
 
 pub mod budget;
 mod copy;
+pub mod errors;
 pub mod feed;
 pub mod frame;
 pub mod gossip;

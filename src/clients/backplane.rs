@@ -15,7 +15,8 @@ use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_engine::reply::LongReply;
 use gridkv_engine::store::{EventMark, PREPARATION_MS, RequestName};
 use gridkv_engine::together::TogetherRules;
-use gridkv_net::budget::{FREE_BYTES, MemoryNeed, NO_ROOM, Urgency};
+use gridkv_net::budget::{FREE_BYTES, MemoryNeed, Urgency};
+use gridkv_net::errors::ErrorCause;
 use gridkv_net::frame::{Frame, FrameHead, FrameKind, GroupKey};
 use gridkv_net::mesh::CoreId;
 use gridkv_net::request::packed::WatchedState;
@@ -810,7 +811,7 @@ impl CallAccounts for CoreBackplane<'_> {
     fn note(&mut self, note: SessionNote<'_>) {
         let (state, from) = (&mut *self.state, &self.client.label.addr);
         match note {
-            SessionNote::Error(text) if text.starts_with(NO_ROOM.as_bytes()) => {
+            SessionNote::Error(text) if matches!(ErrorCause::of(text), ErrorCause::ClientMemory { .. }) => {
                 self.clients.note_no_room(from, text, state.now);
             }
             SessionNote::Error(_) => {}

@@ -7,7 +7,8 @@
 use std::time::{Duration, Instant};
 
 use gridkv_engine::command::{AtomicRole, Flags, Spec};
-use gridkv_net::budget::{ClientBudget, RoomWanted};
+use gridkv_net::budget::RoomWanted;
+use gridkv_net::errors::{ErrorCause, error_in};
 use gridkv_net::ring::ConnId;
 
 use crate::clients::memory::LONGEST_WAIT_MS;
@@ -28,7 +29,8 @@ impl RoomWait {
     ) -> Option<Duration> {
         let waiting = self.0.take();
         let is_read = spec.flags.contains(Flags::READONLY) && spec.atomic_role() != AtomicRole::Script;
-        (is_read && ClientBudget::blames_others(reply)).then_some(())?;
+        let cause = error_in(reply).filter(|_| is_read).map(ErrorCause::of)?;
+        (cause == ErrorCause::ClientMemory { is_held_by_others: true }).then_some(())?;
         let since = waiting.as_ref().map_or_else(Instant::now, |(since, _)| *since);
         let waited = Some(since.elapsed()).filter(|it| *it < Duration::from_millis(LONGEST_WAIT_MS))?;
         // Its own earlier replies may hold the room, and it must not have its own client closed.

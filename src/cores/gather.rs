@@ -121,13 +121,14 @@ pub(crate) fn begin_on_core<T: Send + 'static>(
     receiver
 }
 
-/// Begins a task on core `to`, which may be this core. A panic in it becomes the error for a client.
+/// Begins a task on core `to`, which may be this core. A panic in it becomes the error for a client. It gives `None` if
+/// that core stops first.
 #[cfg(feature = "search")]
 pub(crate) fn begin_task<T: Send + 'static>(
     core: &CoreRc,
     to: usize,
     work: impl AsyncFnOnce(&CoreRc) -> Result<T, String> + Send + 'static,
-) -> futures_lite::future::BoxedLocal<Result<T, String>> {
+) -> futures_lite::future::BoxedLocal<Option<Result<T, String>>> {
     use futures_lite::FutureExt;
     let (from, (answer, receiver)) = (core.id, oneshot::channel());
     let begin = move |core: &CoreRc| {
@@ -142,7 +143,7 @@ pub(crate) fn begin_task<T: Send + 'static>(
     } else {
         core.topology.post(to, CoreMessage::Run(Box::new(begin)))
     }
-    async move { receiver.await.unwrap_or_else(|_| Err(ASK_ANOTHER.to_owned())) }.boxed_local()
+    async move { receiver.await.ok() }.boxed_local()
 }
 
 impl Core {

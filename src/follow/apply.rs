@@ -14,10 +14,9 @@ use std::time::{Duration, Instant};
 
 use gridkv_engine::database::Database;
 use gridkv_engine::rdb::{LONGEST_LIBRARY, RdbEntry, RdbReader};
+use gridkv_net::errors::ErrorCode;
 use gridkv_net::feed::replay::{CommandSplitter, Replay, ReplayOutcome, ReplayTarget, ReplayTicket, is_own_refusal};
-use gridkv_net::feed::{
-    CommandFeed, FeedReply, LibraryCodes, LoadCounts, has_strings_only, random_seed, shown_library,
-};
+use gridkv_net::feed::{CommandFeed, FeedRefusal, FeedReply, LibraryCodes, LoadCounts, random_seed, shown_library};
 
 use super::PrimaryLink;
 use super::failure::LinkError;
@@ -30,19 +29,6 @@ const LONGEST_TRANSACTION: usize = 16 << 20;
 const REFUSED_LIBRARIES: &str = "function libraries that this node refused";
 /// Bytes of a command beside the longest value: the longest key, and options. A message of a cluster has room for them.
 const BESIDE_VALUE: usize = 96 << 10;
-/// How the errors begin that are about a command or its value, and not about the state of this node.
-const OF_THE_COMMAND: [&str; 10] = [
-    "ERR string exceeds",
-    "ERR key is longer",
-    "ERR value is ",
-    "ERR increment ",
-    "ERR decrement ",
-    "ERR bit ",
-    "ERR Invalid ",
-    "ERR invalid ",
-    "ERR syntax error",
-    "ERR the filter ",
-];
 
 /// What a reply of this node is about.
 enum Applied {
@@ -60,12 +46,16 @@ enum Applied {
 
 /// Whether an error is about a library, and not about the state of this node.
 fn is_of_library(error: &str) -> bool {
-    error.starts_with("ERR ") || error.starts_with("OOM all libraries")
+    ErrorCode::of(error) == ErrorCode::General || FeedRefusal::of(error) == FeedRefusal::LibrariesFull
 }
 
 /// The same for a change of a key.
 fn is_of_change(ticket: &ReplayTicket, error: &str) -> bool {
-    has_strings_only(error) || ticket.is_beyond_its_type(error) || OF_THE_COMMAND.iter().any(|it| error.starts_with(it))
+    ticket.is_beyond_its_type(error)
+        || matches!(
+            FeedRefusal::of(error),
+            FeedRefusal::StringsOnly | FeedRefusal::ValueTooLong | FeedRefusal::OfCommand
+        )
 }
 
 /// What the thread that reads this node's replies has found.
@@ -146,7 +136,9 @@ impl FollowingNode {
             let ask = |words: &[&[u8]]| self.reply_to(words, Applied::Libraries);
             for (name, error) in libraries.send(false, LONGEST_LIBRARY, ask)? {
                 self.remove_libraries(Some(name))?;
-                if !is_last_try && error.ends_with(" already exists") {
+                let is_taken =
+                    matches!(FeedRefusal::of(&error), FeedRefusal::FunctionTaken | FeedRefusal::LibraryTaken);
+                if !is_last_try && is_taken {
                     again.add(libraries.0[name].clone());
                 } else if is_of_library(&error) {
                     tracing::warn!(library = %shown_library(name), error, "a library of the primary is left out");

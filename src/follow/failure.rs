@@ -8,6 +8,7 @@ use std::io;
 use std::time::Duration;
 
 use gridkv_engine::rdb::RdbError;
+use gridkv_net::errors::ErrorCode;
 
 /// Pause after an attempt that has cost the primary nothing.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -50,8 +51,8 @@ pub(super) enum LinkError {
 impl LinkError {
     /// For the error with which this node has answered a change.
     pub(super) fn of_refusal(text: String) -> LinkError {
-        match text.split(' ').next() {
-            Some("UNKNOWN" | "TRYAGAIN" | "CLUSTERDOWN") => LinkError::Unconfirmed(text),
+        match ErrorCode::of(&text) {
+            ErrorCode::Unknown | ErrorCode::TryAgain | ErrorCode::ClusterDown => LinkError::Unconfirmed(text),
             _ => LinkError::NoRoom(text),
         }
     }

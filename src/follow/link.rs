@@ -21,6 +21,7 @@ use gridkv_engine::rdb::RdbReader;
 
 use super::apply::Applier;
 use super::failure::{LinkAttempt, LinkError, LinkRetries};
+use super::refusals::PrimaryRefusal;
 use super::socket::{self, CHUNK, LOOK, PrimaryReader, ask, line};
 use super::{LinkSettings, LinkState, PrimaryLink};
 
@@ -28,9 +29,6 @@ use super::{LinkSettings, LinkState, PrimaryLink};
 const BETWEEN_ACKNOWLEDGEMENTS: Duration = Duration::from_secs(1);
 /// Length of the mark behind a snapshot whose length was not known.
 const MARK: usize = 40;
-/// Answers to PSYNC of a primary that has begun no snapshot.
-const WITHOUT_SNAPSHOT: [&str; 8] =
-    ["+CONTINUE", "-LOADING", "-NOMASTERLINK", "-MASTERDOWN", "-BUSY", "-NOAUTH", "-NOPERM", "-ERR unknown"];
 
 /// Follows the primary until the link is told to stop.
 pub(super) fn run(link: Arc<PrimaryLink>, listens: u16, node: UnixStream) {
@@ -86,7 +84,8 @@ impl Follower {
         // A primary may fork, and fail before it answers.
         attempt.has_ordered = true;
         let answer = ask(&mut primary, &[b"PSYNC", id.as_bytes(), next.as_bytes()])?;
-        attempt.has_ordered = !WITHOUT_SNAPSHOT.iter().any(|start| answer.starts_with(start));
+        attempt.has_ordered =
+            !PrimaryRefusal::of(&answer).map_or(answer.starts_with("+CONTINUE"), PrimaryRefusal::precedes_snapshot);
         let id = match (&answer.split(' ').collect::<Vec<_>>()[..], known) {
             (["+FULLRESYNC", id, position, ..], _) => {
                 let position = position.parse::<i64>().ok().and_then(|position| u64::try_from(position).ok());

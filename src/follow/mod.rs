@@ -28,6 +28,7 @@ mod apply;
 mod copy;
 mod failure;
 mod link;
+mod refusals;
 mod socket;
 
 use std::os::fd::OwnedFd;

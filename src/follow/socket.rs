@@ -19,6 +19,7 @@ use gridkv_net::text;
 use gridkv_net::trust::client::{TlsStream, TrustedServers};
 
 use super::failure::LinkError;
+use super::refusals::PrimaryRefusal;
 use super::{LinkSettings, LinkTls, PrimaryLink};
 use crate::clock::unix_ms;
 
@@ -189,18 +190,17 @@ fn greet(primary: &mut PrimaryReader, settings: &LinkSettings, listens: u16) -> 
         let (user, password) = (settings.user.as_bytes(), password.as_bytes());
         let words: &[&[u8]] = if user.is_empty() { &[b"AUTH", password] } else { &[b"AUTH", user, password] };
         let answer = ask_first(primary, words)?;
-        let needs_none = answer.contains("without any password configured") || answer.contains("no password is set");
-        if answer.starts_with('-') && !needs_none {
+        if PrimaryRefusal::of(&answer).is_some_and(|why| why != PrimaryRefusal::HasNoPassword) {
             // The error about an unknown command quotes its arguments.
             let told = answer.split(", with args").next().unwrap_or_default();
             return Err(refused(told.to_owned(), LOG_IN));
         }
     }
     let answer = ask_first(primary, &[b"PING"])?;
-    if answer.starts_with("-NOAUTH") {
-        return Err(refused(answer, LOG_IN));
-    } else if answer.starts_with('-') && !answer.starts_with("-NOPERM") && !answer.starts_with("-ERR unknown") {
-        return Err(LinkError::Refused(answer));
+    match PrimaryRefusal::of(&answer) {
+        None | Some(PrimaryRefusal::NeedsRight | PrimaryRefusal::NoSuchCommand) => {}
+        Some(PrimaryRefusal::NeedsLogin) => return Err(refused(answer, LOG_IN)),
+        Some(_) => return Err(LinkError::Refused(answer)),
     }
     let is_cluster = is_cluster(primary)?;
     if is_cluster == Some(true) {
@@ -220,7 +220,7 @@ fn greet(primary: &mut PrimaryReader, settings: &LinkSettings, listens: u16) -> 
     for words in offers {
         let answer = ask(primary, words)?;
         // It would ignore this node's acknowledgements, and drop it after each copy.
-        if answer.starts_with("-NOPERM") {
+        if PrimaryRefusal::of(&answer) == Some(PrimaryRefusal::NeedsRight) {
             return Err(refused(answer, RIGHTS));
         }
     }
@@ -249,17 +249,18 @@ fn is_cluster(primary: &mut PrimaryReader) -> Result<Option<bool>, LinkError> {
     }
     // Before version 6, Redis has neither HELLO nor rights.
     let slot = ask(primary, &[b"CLUSTER", b"KEYSLOT", b""])?;
-    Ok(slot.starts_with(':').then_some(true).or(slot.contains("cluster support disabled").then_some(false)))
+    let is_none = PrimaryRefusal::of(&slot) == Some(PrimaryRefusal::NoCluster);
+    Ok(slot.starts_with(':').then_some(true).or(is_none.then_some(false)))
 }
 
 /// The error for a primary that has answered PSYNC with one.
 pub(super) fn psync_refused(answer: String) -> LinkError {
-    let hint = match () {
-        () if answer.starts_with("-NOPERM") => RIGHTS,
-        () if answer.starts_with("-NOAUTH") => LOG_IN,
-        () if answer.starts_with("-ERR") && answer.contains("gridkv-node") => return LinkError::NoPrimary,
-        () if answer.starts_with("-ERR unknown") => "this server takes no replicas: import a snapshot of it instead",
-        () => return LinkError::Refused(answer),
+    let hint = match PrimaryRefusal::of(&answer) {
+        Some(PrimaryRefusal::NeedsRight) => RIGHTS,
+        Some(PrimaryRefusal::NeedsLogin) => LOG_IN,
+        Some(PrimaryRefusal::IsGridKv) => return LinkError::NoPrimary,
+        Some(PrimaryRefusal::NoSuchCommand) => "this server takes no replicas: import a snapshot of it instead",
+        _ => return LinkError::Refused(answer),
     };
     LinkError::Setup { problem: LinkError::Refused(answer).to_string(), hint }
 }

@@ -47,6 +47,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_channel::oneshot;
 use gridkv_engine::command::{self, Spec};
+use gridkv_net::errors::why_discarded;
 use gridkv_net::frame::{Batch, ReplyStatus};
 use gridkv_net::mesh::CoreId;
 use gridkv_net::request::Request;
@@ -793,10 +794,8 @@ fn counting(inner: &[u8], by: i64, ttl: Duration) -> Vec<u8> {
 /// The sum from the reply to `counting`.
 fn counted(reply: OwnedReply) -> Result<i64, Error> {
     let replies = CommandReply::of(reply).map_err(|error| match error {
-        // An error in a command aborts the transaction; the text after the colon names it.
-        Error::Reply(text) if text.starts_with("EXECABORT ") => {
-            Error::from_reply(text.split_once(": ").map_or(&*text, |(_, why)| why).as_bytes())
-        }
+        // An error in a command aborts the transaction.
+        Error::Reply(text) => Error::from_reply(why_discarded(text.as_bytes())),
         error => error,
     })?;
     let number = replies.as_list().and_then(|replies| replies.last()?.as_i64());

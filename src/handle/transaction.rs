@@ -8,6 +8,7 @@ use bytes::Bytes;
 use gridkv_engine::command::{AtomicRole, CommandId};
 use gridkv_engine::database::Database;
 use gridkv_engine::resp::ReplyToken;
+use gridkv_net::errors::{ErrorCode, why_discarded};
 use gridkv_net::request::packed::{Packer, QueuedCommand, Watched, WatchedState};
 use gridkv_net::request::{Request, TransactionPlan};
 use gridkv_net::resp::Protocol;
@@ -206,12 +207,11 @@ pub(super) fn read_exec(reply: &Bytes) -> Result<Vec<Result<CommandReply, Error>
         // An error that is not encoded.
         _ => reply.trim_ascii_end(),
     };
-    match text {
-        text if text.starts_with(b"CROSSSLOT ") => Err(Error::CrossShard),
-        text => {
-            Err(Error::from_reply(text.strip_prefix(b"EXECABORT Transaction discarded because of: ").unwrap_or(text)))
-        }
-    }
+    Err(if ErrorCode::of(text) == ErrorCode::CrossSlot {
+        Error::CrossShard
+    } else {
+        Error::from_reply(why_discarded(text))
+    })
 }
 
 impl TransactionReplies {

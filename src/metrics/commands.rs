@@ -20,6 +20,7 @@
 use std::time::{Duration, Instant};
 
 use gridkv_engine::command::{self, CommandId};
+use gridkv_net::errors::ErrorCode;
 
 /// Average number of calls from one sample to the next, after many calls of a command.
 pub(super) const MEAN_INTERVAL: u64 = 512;
@@ -276,9 +277,11 @@ impl Commands {
 
 /// Whether an error means that the command did nothing at all. Redis counts such commands as rejected.
 pub(crate) fn is_refusal(text: &[u8]) -> bool {
-    const REFUSALS: [&[u8]; 9] =
-        [b"OOM", b"MISCONF", b"NOAUTH", b"CROSSSLOT", b"CLUSTERDOWN", b"TRYAGAIN", b"LOADING", b"OVERLOADED", b"CLOCK"];
-    REFUSALS.contains(&super::prefix_of(text))
+    use ErrorCode::*;
+    matches!(
+        ErrorCode::of(text),
+        OutOfMemory | Misconf | NoAuth | CrossSlot | ClusterDown | TryAgain | Loading | Overloaded | Clock
+    )
 }
 
 /// The index of a command in the statistics.

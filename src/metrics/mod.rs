@@ -36,6 +36,7 @@ use gridkv_engine::Millis;
 use gridkv_engine::command::{self, CommandId, Spec};
 use gridkv_engine::disk::LogStats;
 use gridkv_engine::store::{KeyCount, StoreStats};
+use gridkv_net::errors::ErrorCode;
 use gridkv_net::mesh::CoreId;
 use hdrhistogram::Histogram;
 
@@ -306,7 +307,7 @@ impl CoreMetrics {
 
     /// Counts so many, or takes back one that nobody has seen yet.
     pub(crate) fn record_errors(&mut self, text: &[u8], errors: i64) {
-        let (prefix, other) = (prefix_of(text), ERROR_KINDS.len() - 1);
+        let (prefix, other) = (ErrorCode::word(text), ERROR_KINDS.len() - 1);
         let kind = match ERROR_KINDS[..other].iter().position(|kind| kind.as_bytes() == prefix) {
             Some(kind) => kind,
             // An error without a code counts as `ERR`.
@@ -450,11 +451,6 @@ impl CoreMetrics {
     pub fn keys_by_database(&self) -> impl Iterator<Item = &KeyCount> {
         self.store.databases.iter().chain(&self.further_databases)
     }
-}
-
-/// The first word of an error.
-fn prefix_of(text: &[u8]) -> &[u8] {
-    text.split(|&byte| byte == b' ').next().unwrap_or_default()
 }
 
 /// Times in nanoseconds, up to [`LONGEST`].

@@ -300,6 +300,35 @@ fn one_place_admits_plans_and_accounts() {
     }
 }
 
+/// A decision that looks for words in an error changes unnoticed when somebody rewords that error.
+#[test]
+fn only_the_borders_look_for_codes_in_errors() {
+    const BORDERS: [&str; 3] = ["net/src/errors.rs", "net/src/feed/refusals.rs", "src/follow/refusals.rs"];
+    let known = read(&root().join(BORDERS[0]));
+    let codes = Vec::from_iter(known.lines().filter_map(|line| line.trim().strip_prefix("b\"")?.split('"').next()));
+    assert!(codes.contains(&"TRYAGAIN"), "{codes:?}");
+    let begins_with_code = |operand: &str| {
+        let text = operand.trim_start_matches('b').strip_prefix('"').unwrap_or_default();
+        text.trim_start_matches('-').split([' ', '"']).next().is_some_and(|word| codes.contains(&word))
+    };
+    let tests = ["starts_with(", "contains(", "== ", "!= ", "Some("];
+    let mut found = Vec::new();
+    for path in rust_files() {
+        let is_product = ["src", "net/src", "cluster/src", "engine"].iter().any(|folder| path.starts_with(folder));
+        if !is_product || path.to_string_lossy().contains("test") || BORDERS.iter().any(|it| path == Path::new(it)) {
+            continue;
+        }
+        let text = read(&root().join(&path));
+        let code = text.split("mod tests {").next().expect("a split has a first part");
+        for (number, line) in (1..).zip(code.lines()).filter(|(_, line)| !line.contains("assert")) {
+            if tests.iter().any(|test| line.split(test).skip(1).any(begins_with_code)) {
+                found.push(format!("{}:{number}: {}", path.display(), line.trim()));
+            }
+        }
+    }
+    complain("decide by an enum, or by `ErrorCode` or `ErrorCause` of `gridkv_net::errors`", &found);
+}
+
 #[test]
 fn what_a_session_needs_is_small_traits_without_defaults() {
     let text = read(&root().join("net/src/session/backplane.rs"));

@@ -5,7 +5,7 @@
 
 use std::io::{self, BufReader};
 
-use gridkv_net::feed::{LibraryCodes, LoadCounts, has_no_functions, shown_library};
+use gridkv_net::feed::{FeedRefusal, LibraryCodes, LoadCounts, shown_library};
 
 use crate::client::{self, NodeStream};
 
@@ -35,7 +35,7 @@ pub(super) fn send(
     let mut refused = Vec::new();
     for (name, error) in unsent {
         let what = match () {
-            () if has_no_functions(&error) => NO_LUA,
+            () if FeedRefusal::of(&error) == FeedRefusal::NoSuchCommand => NO_LUA,
             // Such a user could always import the keys.
             () if error.starts_with("NOPERM") => NO_RIGHT,
             () if keeps_existing && error.ends_with(" already exists") => EXISTING,

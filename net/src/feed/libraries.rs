@@ -10,7 +10,7 @@ use std::io;
 
 use gridkv_engine::rdb::{DumpPayload, LONGEST_LIBRARY, dump_libraries};
 
-use super::FeedReply;
+use super::{FeedRefusal, FeedReply};
 
 /// Bytes of a name that are shown.
 const LONGEST_NAME: usize = 64;
@@ -26,11 +26,6 @@ fn name_of(code: &[u8]) -> Vec<u8> {
 /// The name of a library, quoted for a report or a log.
 pub fn shown_library(name: &[u8]) -> String {
     format!("\"{}\"", name[..name.len().min(LONGEST_NAME)].escape_ascii())
-}
-
-/// Whether a node that answers with this error runs no functions at all.
-pub fn has_no_functions(error: &str) -> bool {
-    error.contains(" no scripts") || error.starts_with("ERR unknown command")
 }
 
 /// What a command or a snapshot of a server does to its libraries.
@@ -112,7 +107,9 @@ impl LibraryCodes {
                 let words = [&b"FUNCTION"[..], b"LOAD"].into_iter().chain(replace).chain([&self.0[name][..]]);
                 match ask(&words.collect::<Vec<_>>())? {
                     // The library that has the function now may be replaced by one without it.
-                    FeedReply::Error(text) if text.starts_with("ERR Function ") => waiting.push((name, text)),
+                    FeedReply::Error(text) if FeedRefusal::of(&text) == FeedRefusal::FunctionTaken => {
+                        waiting.push((name, text))
+                    }
                     FeedReply::Error(text) => refused.push((name, text)),
                     _ => {}
                 }

@@ -29,11 +29,6 @@ pub fn random_seed() -> u64 {
     RandomState::new().hash_one(0)
 }
 
-/// Whether a node that answers with this error holds no collections.
-pub fn has_strings_only(error: &str) -> bool {
-    error.contains(" stores strings only")
-}
-
 /// The command that writes a part of a collection to a node that takes words of up to `max_value` bytes.
 pub(super) fn restore_words<'a>(
     key: &'a [u8],

@@ -12,6 +12,7 @@
 
 mod libraries;
 mod load;
+mod refusals;
 pub mod replay;
 
 use std::io::{self, BufRead, BufReader, BufWriter, ErrorKind, Read, Write};
@@ -20,8 +21,9 @@ use std::thread::{self, JoinHandle};
 
 use gridkv_engine::resp::ReplyToken;
 
-pub use libraries::{LibraryChange, LibraryCodes, has_no_functions, shown_library};
-pub use load::{LoadCounts, RdbLoad, has_strings_only, random_seed};
+pub use libraries::{LibraryChange, LibraryCodes, shown_library};
+pub use load::{LoadCounts, RdbLoad, random_seed};
+pub use refusals::FeedRefusal;
 
 /// Most replies that may be missing.
 const WINDOW: usize = 4096;
@@ -41,12 +43,6 @@ pub enum FeedReply {
     Value(Option<Vec<u8>>),
     /// The error text, with its prefix; also the first error in a list, as in the reply of `BF.MADD`.
     Error(String),
-}
-
-/// Whether a node that answers a write with this error would refuse all others, too.
-pub fn refuses_all(error: &str) -> bool {
-    const OF_THE_NODE: [&str; 6] = ["NOAUTH", "NOPERM", "OOM", "MISCONF", "READONLY", "LOADING"];
-    OF_THE_NODE.contains(&error.split(' ').next().unwrap_or_default())
 }
 
 /// A connection to a node that takes commands. `T` is what the caller wants to know again when the reply comes.

@@ -6,6 +6,7 @@ use gridkv_engine::command::{Merge, Spec};
 use gridkv_engine::reply::Reply;
 use gridkv_engine::resp::ReplyToken;
 
+use crate::errors::{ErrorCode, error_in};
 use crate::frame::ReplyStatus;
 use crate::resp::{Protocol, Writer};
 
@@ -22,7 +23,7 @@ impl CallEnd<'_> {
     /// The end of the command that has this reply in RESP.
     #[inline]
     pub fn of_reply(reply: &[u8]) -> CallEnd<'_> {
-        reply.strip_prefix(b"-").map_or(CallEnd::Done, |text| CallEnd::Failed(text.trim_ascii_end()))
+        error_in(reply).map_or(CallEnd::Done, CallEnd::Failed)
     }
 }
 
@@ -184,7 +185,7 @@ pub const PART_WRITTEN: &str =
 
 /// Whether an error line says that the outcome is unknown.
 fn is_unknown(line: &[u8]) -> bool {
-    line.starts_with(b"-UNKNOWN ")
+    ErrorCode::in_reply(line) == Some(ErrorCode::Unknown)
 }
 
 /// The bytes behind the first token. None are if another node has sent something else.

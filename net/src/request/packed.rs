@@ -18,6 +18,8 @@ use gridkv_engine::hlc::{Hlc, Version};
 use gridkv_engine::store::PermitStep;
 use gridkv_engine::together::TogetherRules;
 
+use crate::errors::DISCARDED;
+
 const RAW: u16 = u16::MAX;
 /// Most transactions fit into these without growing.
 const USUAL_BYTES: usize = 256;
@@ -131,7 +133,7 @@ fn version_of(bytes: &[u8]) -> Option<Version> {
 
 /// The error of an EXEC that runs nothing, because of another error.
 pub fn discarded(why: &str) -> String {
-    format!("EXECABORT Transaction discarded because of: {why}")
+    format!("{DISCARDED}{why}")
 }
 
 /// Writes a transaction.

@@ -6,6 +6,8 @@ use gridkv_engine::command::Spec;
 use gridkv_engine::command::rights::{Rights, RightsDenial};
 use gridkv_engine::database::Database;
 
+use crate::errors::ErrorCode;
+
 const NO_CHANNEL: &str = "NOPERM No permissions to access a channel";
 const CHANGED: &str = "NOPERM ACLs rules changed between the moment the transaction was accumulated and the EXEC call. \
                        This command is no longer allowed for the following reason: no permission to";
@@ -26,6 +28,7 @@ pub struct SessionUser {
 pub struct CommandDenial {
     /// The error for the client.
     pub text: String,
+    code: ErrorCode,
     kind: RefusalKind,
     object: Vec<u8>,
 }
@@ -33,7 +36,7 @@ pub struct CommandDenial {
 impl CommandDenial {
     /// A denial of the command as a whole.
     pub fn of_command(spec: &Spec, text: String) -> CommandDenial {
-        CommandDenial { text, kind: RefusalKind::Command, object: spec.name.into() }
+        CommandDenial { text, code: ErrorCode::NoPermission, kind: RefusalKind::Command, object: spec.name.into() }
     }
 
     /// Its entry for the log.
@@ -52,8 +55,9 @@ impl CommandDenial {
 
     /// The same for a command that a script has called.
     pub(super) fn in_script(mut self) -> CommandDenial {
-        if let Some(why) = self.text.strip_prefix("NOPERM ") {
-            self.text = format!("ERR ACL failure in script: {why}");
+        if self.code == ErrorCode::NoPermission {
+            let why = self.text.split_once(' ').map_or("", |(_, why)| why);
+            (self.code, self.text) = (ErrorCode::General, format!("ERR ACL failure in script: {why}"));
         }
         self
     }
@@ -76,12 +80,13 @@ impl SessionUser {
             RightsDenial::Key(at) if spec.key_pattern(args) == Some(at) => {
                 let option = String::from_utf8_lossy(args[at - 1]).to_ascii_uppercase();
                 let text = format!("ERR {option} option of SORT denied due to insufficient ACL permissions.");
-                (RefusalKind::Key, args[at], text)
+                let (code, kind) = (ErrorCode::General, RefusalKind::Key);
+                return Some(CommandDenial { text, code, kind, object: args[at].to_vec() });
             }
             RightsDenial::Key(at) if spec.group == "pubsub" => (RefusalKind::Channel, args[at], NO_CHANNEL.to_owned()),
             RightsDenial::Key(at) => (RefusalKind::Key, args[at], "NOPERM No permissions to access a key".to_owned()),
         };
-        Some(CommandDenial { text, kind, object: object.to_vec() })
+        Some(CommandDenial { text, code: ErrorCode::NoPermission, kind, object: object.to_vec() })
     }
 
     /// The same for a command that was admitted earlier, and so has inner keys. Those name their database.

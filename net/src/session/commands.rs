@@ -18,7 +18,30 @@ use crate::request::{AccessRefusal, CallEnd, ClientAccess, RefusalContext, Refus
 use crate::resp::{Protocol, Writer};
 
 /// The result of a command of the session. After an error it has written no reply.
-pub(super) type OwnResult<T = ()> = Result<T, Cow<'static, str>>;
+pub(super) type OwnResult<T = ()> = Result<T, OwnError>;
+
+/// Why a command of the session itself has failed.
+pub(super) enum OwnError {
+    /// A login has failed. The reply waits, so that guessing is slow.
+    WrongPassword,
+    /// The client gets this error at once.
+    Refused(Cow<'static, str>),
+}
+
+impl OwnError {
+    pub(super) fn text(&self) -> &str {
+        match self {
+            OwnError::WrongPassword => WRONG_PASSWORD,
+            OwnError::Refused(text) => text,
+        }
+    }
+}
+
+impl<T: Into<Cow<'static, str>>> From<T> for OwnError {
+    fn from(text: T) -> OwnError {
+        OwnError::Refused(text.into())
+    }
+}
 
 const WRONG_PASSWORD: &str = "WRONGPASS invalid username-password pair or user is disabled.";
 const ODD_NAME: &str = "ERR Client names cannot contain spaces, newlines or special characters.";
@@ -74,13 +97,14 @@ impl Session {
             Ok(CommandOutcome::Later) => return CommandOutcome::Later,
             Ok(CommandOutcome::Done) if self.is_repeating() => {}
             Ok(CommandOutcome::Done) => back.end(spec, args, CallEnd::Done),
-            Err(text) => {
-                back.end(spec, args, CallEnd::Failed(text.as_bytes()));
-                if text == WRONG_PASSWORD {
-                    let slot = self.open_barrier();
-                    back.refuse_later(slot, WRONG_PASSWORD);
-                } else {
-                    self.say_error(&text, back, out);
+            Err(error) => {
+                back.end(spec, args, CallEnd::Failed(error.text().as_bytes()));
+                match error {
+                    OwnError::WrongPassword => {
+                        let slot = self.open_barrier();
+                        back.refuse_later(slot, WRONG_PASSWORD);
+                    }
+                    OwnError::Refused(text) => self.say_error(&text, back, out),
                 }
             }
         }
@@ -284,7 +308,7 @@ impl Session {
         let Some(user) = back.login(user, password) else {
             let (kind, context) = (RefusalKind::Login, RefusalContext::Alone);
             back.deny(&self.client, AccessRefusal { kind, context, object: command, user });
-            return Err(WRONG_PASSWORD.into());
+            return Err(OwnError::WrongPassword);
         };
         self.login.is_authenticated = true;
         self.act_as(user, back);

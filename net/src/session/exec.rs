@@ -221,14 +221,14 @@ impl Session {
                 Ok(CommandOutcome::Done)
             }
         });
-        begun.unwrap_or_else(|text| {
+        begun.unwrap_or_else(|error| {
             if self.transaction.multi.is_some() {
                 self.end_multi();
             }
             if !self.is_repeating() {
-                back.end(CommandId::EXEC.spec(), &[], CallEnd::Failed(text.as_bytes()));
+                back.end(CommandId::EXEC.spec(), &[], CallEnd::Failed(error.text().as_bytes()));
             }
-            self.say_error(&text, back, out);
+            self.say_error(error.text(), back, out);
             CommandOutcome::Done
         })
     }

@@ -10,19 +10,15 @@
 use gridkv_engine::command::{AtomicRole, Flags, Property, Spec};
 
 use super::{CallAccounts, CoreFacts, Multi, Session, SessionOrder};
+use crate::errors::ErrorCause;
 use crate::request::ShardSharing;
 
 /// The error of the writes behind such a command.
 pub const BEHIND_OUTAGE: &str = "TRYAGAIN the cluster has failed an earlier command of this pipeline; nothing was done";
 
-const NOT_DONE: &[u8] = b"; nothing was done";
-
-/// Whether an error says that a cluster could not serve a command in time. A script may use the plainer codes, too.
-#[cold]
+/// Whether an error says that a cluster could not serve a command in time.
 pub fn is_outage(error: &[u8]) -> bool {
-    let has_code = |codes: &[&str]| codes.iter().any(|code| error.starts_with(code.as_bytes()));
-    has_code(&["UNKNOWN ", "CLUSTERDOWN ", "TIMEOUT the replicas ", "OVERLOADED ", "TRYAGAIN this core "])
-        || has_code(&["TRYAGAIN "]) && error.windows(NOT_DONE.len()).any(|words| words == NOT_DONE)
+    ErrorCause::of(error) == ErrorCause::Outage
 }
 
 fn may_write(spec: &Spec) -> bool {

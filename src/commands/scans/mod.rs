@@ -25,6 +25,7 @@ use futures_lite::FutureExt;
 use futures_lite::future::Boxed;
 use gridkv_engine::database::Database;
 use gridkv_engine::hash::{KeyHash, ShardId};
+use gridkv_net::errors::ErrorCode;
 
 use crate::cluster::Level;
 use crate::cluster::requests::{OrderReply, ShardOrder};
@@ -126,7 +127,8 @@ impl<'a> ShardScan<'a> {
         }
         for (shard, answer) in shards.iter().zip(self.begin(shards, question).await?) {
             let (mut answer, mut pause) = (answer.await, Duration::ZERO);
-            while answer.as_ref().is_err_and(|why| why.starts_with("TRYAGAIN")) && Instant::now() < until {
+            while answer.as_ref().is_err_and(|why| ErrorCode::of(why) == ErrorCode::TryAgain) && Instant::now() < until
+            {
                 // The first repeat comes at once: the round may have waited for an earlier shard.
                 executor::sleep(std::mem::replace(&mut pause, AGAIN)).await;
                 answer = self.begin(&[*shard], question).await?.remove(0).await;

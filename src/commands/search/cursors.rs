@@ -122,11 +122,16 @@ pub(super) async fn answer(call: SearchCall<'_>, out: &mut Writer<'_>) -> Answer
         let _ = ask(CursorOrder { deletes: true, ..order }).await;
         return Err(SILENT.into());
     };
-    let answer = answers.into_iter().find(|answer| !answer.as_ref().is_err_and(|why| why == NOT_FOUND));
+    let answer = answers.into_iter().find_map(read_answer);
     let missing = if deletes { "Cursor does not exist" } else { NOT_FOUND };
     let reply = BASE64.decode(answer.ok_or(missing)??.as_bytes()).map_err(|_| super::wire::UNREADABLE)?;
     out.encoded(&reply);
     Ok(())
+}
+
+/// What a node has answered to [`Inquiry::Cursor`]; `None` if it lacks the cursor. Between nodes an error is a text.
+fn read_answer(answer: Result<String, String>) -> Option<Result<String, String>> {
+    (answer.as_ref().err().map(String::as_str) != Some(NOT_FOUND)).then_some(answer)
 }
 
 /// See [`Inquiry::Cursor`].

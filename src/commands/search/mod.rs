@@ -31,6 +31,7 @@ use std::rc::Rc;
 use gridkv_engine::command::{Spec, glob, novelty_refusal};
 use gridkv_engine::database::Database;
 use gridkv_engine::reply::Reply;
+use gridkv_net::errors::ErrorCode;
 use gridkv_net::resp::Writer;
 use gridkv_search::{InquiryKind, ReplyValue, SearchError};
 
@@ -95,10 +96,10 @@ pub(super) async fn answer(
     for _ in 1..MOST_TRIES {
         let known = call.id_of(name);
         let Err(refusal) = dispatch(call, out).await else { return Ok(()) };
-        match refusal.0.split(' ').next() {
-            Some("UNKNOWN") => return Err(refusal),
+        match ErrorCode::of(&*refusal.0) {
+            ErrorCode::Unknown => return Err(refusal),
             // These have waited for the cluster already.
-            Some("TRYAGAIN" | "CLUSTERDOWN" | "TIMEOUT") => {}
+            ErrorCode::TryAgain | ErrorCode::ClusterDown | ErrorCode::Timeout => {}
             _ => call.fetch_definitions().await?,
         }
         if call.id_of(name) == known {

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use gridkv_cluster::ids::NodeNo;
 use gridkv_engine::hash::ShardId;
 use gridkv_net::budget::Reservation;
+use gridkv_net::errors::ErrorCode;
 use gridkv_search::{AggregateCursor, InquiryKind, InquiryStep, ReplyValue, SearchInquiry, SearchMeter};
 
 use super::{NamedIndex, SearchCall, wire};
@@ -168,7 +169,7 @@ impl<'a> QueryRounds<'a> {
             for answer in asked {
                 match answer.await {
                     Ok(findings) => found.add(findings.and_then(|own| self.reserve(&own).map(|()| own))?),
-                    Err(why) if why.starts_with("ERR") => return Err(why.into()),
+                    Err(why) if ErrorCode::of(&why) == ErrorCode::General => return Err(why.into()),
                     Err(why) => cause = format!(" ({why})"),
                 }
             }
@@ -242,10 +243,9 @@ async fn ask_cores(
     }
     // A query that has failed keeps its permit until no core works for it any more.
     for found in asked {
-        match found.await {
-            // Its shards are without an answer.
-            Err(why) if why == ASK_ANOTHER => {}
-            found => result = result.and(found.map(|found| all.add(found))),
+        // The shards of a core that has stopped are without an answer.
+        if let Some(found) = found.await {
+            result = result.and(found.map(|found| all.add(found)));
         }
     }
     result.map(|()| all)
@@ -258,10 +258,11 @@ fn ask_peer(
     shards: Vec<ShardId>,
 ) -> impl Future<Output = Result<Result<IndexFindings, String>, String>> + use<> {
     let (first, bytes) = (shards[0], wire::write_question(question, &shards));
-    begin_task(core, owner_of(core, first), async move |core| {
+    let asked = begin_task(core, owner_of(core, first), async move |core| {
         let answer = core.order_shard(first, ShardOrder::Search(&bytes), Level::All).await?;
         Ok(SlicedTask::new(core).run(wire::read_findings(&answer, &shards)).await)
-    })
+    });
+    async move { asked.await.unwrap_or_else(|| Err(ASK_ANOTHER.to_owned())) }
 }
 
 /// Answers the question of another node. `memory` counts the answer until it has left.

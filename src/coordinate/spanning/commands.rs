@@ -29,6 +29,7 @@ use gridkv_engine::database::DatabaseSet;
 use gridkv_engine::hash::{Keyspace, ShardId};
 use gridkv_engine::reply::Reply;
 use gridkv_net::budget::{FREE_BYTES, MemoryNeed, Reservation, Urgency};
+use gridkv_net::errors::ErrorCode;
 use gridkv_net::frame::ReplyStatus;
 use gridkv_net::request::packed::{Packer, Transaction, TransactionStep, Watched, WatchedState, fields};
 use gridkv_net::request::{CallEnd, Gathering, MOST_SPANNING_KEYS, RemoteAnswer, SplitCommand};
@@ -403,7 +404,7 @@ impl<'a> CommandShares<'a> {
         let replies = self.replies.iter().map(|(shard, it)| read((shard, &it[..]))).collect::<Option<_>>();
         let mut replies: ShardReplies<'_> = replies.ok_or_else(lost)?;
         // Together they may lack the room that each has alone.
-        let lacks_room = |field: &&[u8]| field.get(8..).is_some_and(|reply| reply.starts_with(b"-OOM"));
+        let lacks_room = |field: &&[u8]| field.get(8..).and_then(ErrorCode::in_reply) == Some(ErrorCode::OutOfMemory);
         if self.only_reads && self.works.len() > 1 && replies.values().flat_map(|it| it.as_slice()).any(lacks_room) {
             return Err(Err(WorkHalt::TooLarge));
         }

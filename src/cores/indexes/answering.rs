@@ -16,7 +16,7 @@ use gridkv_engine::database::Database;
 use gridkv_engine::hash::ShardId;
 use gridkv_search::{SearchMeter, ShardMask};
 
-use super::arrears::{CatchUpGoal, KeptIndex, NO_ROOM};
+use super::arrears::{CatchUpGoal, IndexingError, KeptIndex};
 use super::documents::StoreLoader;
 use super::pacing::{GrowingPause, SlicedTask};
 use super::room::QueryRoom;
@@ -93,12 +93,12 @@ pub(crate) async fn answer(
             Ok(false) if is_before(PATIENCE) => {}
             // The index of another copy may be built already.
             Ok(false) if (question.takes_any || work.unbuilt_in(&mask) == 0) && is_before(question.patience) => {}
-            Err(why) if why == NO_ROOM && is_before(PATIENCE) && core.state.borrow().store.budget().owes_room() => {
+            Err(IndexingError::NoRoom) if is_before(PATIENCE) && core.state.borrow().store.budget().owes_room() => {
                 drop(work);
                 core.kick();
                 task.sleep(Duration::from_millis(1)).await;
             }
-            Err(why) if !question.takes_any => return Err(why),
+            Err(why) if !question.takes_any => return Err(why.to_string()),
             _ => break (work, true),
         }
     };

@@ -28,8 +28,19 @@ const WALKED: usize = 128;
 /// An index tells from so many documents on how much a further one takes.
 const TELLING_DOCUMENTS: usize = 1000;
 
-pub(super) const NO_ROOM: &str = "OOM the index needs more memory than 'maxmemory' leaves, so it cannot answer: raise \
+const NO_ROOM: &str = "OOM the index needs more memory than 'maxmemory' leaves, so it cannot answer: raise \
                                   maxmemory, delete keys, or drop an index";
+
+/// Why an index could not take a document. Its shard is walked again later.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum IndexingError {
+    /// `maxmemory` leaves no room. Eviction may make some.
+    #[error("{NO_ROOM}")]
+    NoRoom,
+    /// The document cannot be read, for this reason.
+    #[error("{0}")]
+    Unreadable(String),
+}
 
 /// What a task needs of an index.
 pub(super) struct CatchUpGoal<'a> {
@@ -156,7 +167,7 @@ impl KeptIndex {
         task: &SlicedTask<'_>,
         work: &mut IndexWork,
         goal: &CatchUpGoal<'_>,
-    ) -> Result<bool, String> {
+    ) -> Result<bool, IndexingError> {
         if self.is_dropped() {
             return Ok(false);
         }
@@ -191,7 +202,12 @@ impl KeptIndex {
     }
 
     /// Does the next piece of work. Returns true if the goal needs none.
-    async fn step(&self, task: &SlicedTask<'_>, work: &mut IndexWork, goal: &CatchUpGoal<'_>) -> Result<bool, String> {
+    async fn step(
+        &self,
+        task: &SlicedTask<'_>,
+        work: &mut IndexWork,
+        goal: &CatchUpGoal<'_>,
+    ) -> Result<bool, IndexingError> {
         let keyspace = task.core.topology.owners.keyspace();
         let is_wanted = |shard: &ShardId| goal.shards.is_none_or(|shards| shards.contains(shard.0));
         if let Some(shard) = work.arrears.stale.pop_first() {
@@ -212,7 +228,7 @@ impl KeptIndex {
             let (mut keys, covered) = (Vec::new(), &self.schema.covered);
             let next = task.core.state.borrow_mut().store.list_documents((shard, from), WALKED, covered, &mut keys);
             if !keys.is_empty() && !has_room(task) {
-                return Err(NO_ROOM.to_owned());
+                return Err(IndexingError::NoRoom);
             }
             for inner in keys {
                 self.put(task, work, (shard, Database::of(&inner).1), goal.now).await?;
@@ -232,13 +248,13 @@ impl KeptIndex {
         work: &mut IndexWork,
         (shard, key): (ShardId, &[u8]),
         now: Millis,
-    ) -> Result<(), String> {
+    ) -> Result<(), IndexingError> {
         let is_gone =
             || task.core.state.borrow().store.find_document((shard, key), self.schema.covered.kind, now).is_none();
         let result = if has_room(task) || is_gone() {
             self.put(task, work, (shard, key), now).await
         } else {
-            Err(NO_ROOM.to_owned())
+            Err(IndexingError::NoRoom)
         };
         if result.is_err() {
             work.index.remove(shard.0, key, &mut SearchMeter::default()).await;
@@ -253,9 +269,9 @@ impl KeptIndex {
         work: &mut IndexWork,
         (shard, key): (ShardId, &[u8]),
         now: Millis,
-    ) -> Result<(), String> {
+    ) -> Result<(), IndexingError> {
         let mut meter = SearchMeter::default();
-        match self.schema.read(task, (shard, key), now).await? {
+        match self.schema.read(task, (shard, key), now).await.map_err(IndexingError::Unreadable)? {
             Some(document) => work.index.put(document, &mut meter).await,
             None => work.index.remove(shard.0, key, &mut meter).await,
         }

@@ -59,7 +59,7 @@ impl SearchRoom for QueryRoom {
 
 #[cfg(test)]
 mod tests {
-    use gridkv_net::budget::NO_ROOM;
+    use gridkv_net::errors::NO_ROOM;
     use gridkv_search::SearchMeter;
 
     use super::*;

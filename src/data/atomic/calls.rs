@@ -45,6 +45,8 @@ pub(super) enum ScriptStop {
     Refused(String),
     /// It has met a limit that Redis lacks. This is its reply, or the reason why its whole transaction is undone.
     AtLimit(String),
+    /// It has run for too long. That is such a limit, too.
+    OutOfTime,
     /// So is the whole work.
     Halted(WorkHalt),
 }
@@ -200,7 +202,7 @@ impl<'r, 'a, 'h> ScriptCalls<'r, 'a, 'h> {
             return Ok(());
         }
         self.fast_calls = 0;
-        self.reach.tools.lua.why_stop().map_or(Ok(()), |why| Err(ScriptStop::AtLimit(why.into())))
+        self.reach.tools.lua.why_stop().map_or(Ok(()), Err)
     }
 
     /// What a script does must not depend on the shape of a set.

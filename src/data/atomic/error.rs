@@ -2,7 +2,7 @@
 //!
 //! Between nodes an error travels as the text for its client. [`WorkError::decode`] is the one place that reads it.
 
-use gridkv_net::budget::NO_ROOM;
+use gridkv_net::errors::{ErrorCause, ErrorCode};
 
 use crate::data::moved::MOVED;
 
@@ -13,7 +13,7 @@ pub(crate) const NO_LOG: &str = "TRYAGAIN this core does not use the log of the 
 const LATE: &str = "TRYAGAIN other transactions have kept the keys of this one locked for too long, or one of its \
     shards is changing its primary; nothing was done";
 
-/// See the file's head.
+/// Why atomic work has ended without a result.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum WorkError {
     /// Nothing was done, and the client or an operator must act.
@@ -40,13 +40,13 @@ impl WorkError {
     /// The error that a shard has answered with.
     pub(crate) fn decode(text: impl Into<String>) -> WorkError {
         let text = text.into();
-        match (text.as_str(), text.split(' ').next()) {
+        match (text.as_str(), ErrorCode::of(&text)) {
             (MOVED, _) => WorkError::Moved,
             (NO_LOG, _) => WorkError::NoLog,
             (LATE, _) => WorkError::Late,
-            (_, Some("UNKNOWN")) => WorkError::Unknown(text),
-            (_, Some("TRYAGAIN" | "CLUSTERDOWN")) => WorkError::Unavailable(text),
-            (whole, _) if whole.starts_with(NO_ROOM) => WorkError::NoRoom(text),
+            (_, ErrorCode::Unknown) => WorkError::Unknown(text),
+            (_, ErrorCode::TryAgain | ErrorCode::ClusterDown) => WorkError::Unavailable(text),
+            (whole, _) if matches!(ErrorCause::of(whole), ErrorCause::ClientMemory { .. }) => WorkError::NoRoom(text),
             _ => WorkError::Refused(text),
         }
     }
@@ -74,6 +74,8 @@ impl From<WorkError> for String {
 
 #[cfg(test)]
 mod tests {
+    use gridkv_net::errors::NO_ROOM;
+
     use super::WorkError::*;
     use super::*;
 

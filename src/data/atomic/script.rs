@@ -81,7 +81,7 @@ impl ScriptWatch {
         }
     }
 
-    fn look(&mut self) -> Option<&'static str> {
+    fn look(&mut self) -> Option<ScriptStop> {
         let elapsed = Some(self.began?.elapsed()).filter(|elapsed| *elapsed >= MOMENT)?;
         note_progress();
         let known = self.known.as_ref().filter(|_| self.may_be_killed);
@@ -91,10 +91,10 @@ impl ScriptWatch {
             (cpu_time(), kills)
         });
         if kills != kills_before {
-            return Some(KILLED);
+            return Some(ScriptStop::AtLimit(KILLED.into()));
         }
         let most = if self.has_peers { self.allowed / 10 } else { self.allowed };
-        (elapsed > self.allowed && cpu_time() - since > most).then_some(TOO_LONG)
+        (elapsed > self.allowed && cpu_time() - since > most).then_some(ScriptStop::OutOfTime)
     }
 
     /// Returns the CPU time at which the script became slow.
@@ -118,7 +118,7 @@ fn memory_of(settings: &Settings) -> usize {
 
 impl CoreInterpreter {
     /// Why the running script must end, if so.
-    pub(super) fn why_stop(&self) -> Option<&'static str> {
+    pub(super) fn why_stop(&self) -> Option<ScriptStop> {
         self.watch.borrow_mut().look()
     }
 
@@ -236,7 +236,7 @@ pub(super) fn run(
             match end {
                 ScriptEnd::Replied => {}
                 ScriptEnd::Aborted => return Err(calls.stop.expect("each abort has its reason")),
-                ScriptEnd::Interrupted => return Err(ScriptStop::AtLimit(own.why_stop().unwrap_or(TOO_LONG).into())),
+                ScriptEnd::Interrupted => return Err(own.why_stop().unwrap_or(ScriptStop::OutOfTime)),
                 ScriptEnd::OutOfMemory => return Err(ScriptStop::AtLimit(TOO_LARGE.into())),
             }
             let need = MemoryNeed::of(out.len() - start + calls.message_bytes);
@@ -258,16 +258,20 @@ pub(super) fn run(
         reach.script_time +=
             began.elapsed().min(MOMENT) + slow_since.map_or(Duration::ZERO, |since| cpu_time() - since);
     }
-    let ends_transaction = work.is_transaction && matches!(ran, Err(ScriptStop::AtLimit(_)));
+    let ends_transaction = work.is_transaction && matches!(ran, Err(ScriptStop::AtLimit(_) | ScriptStop::OutOfTime));
     match ran {
-        Err(ScriptStop::Halted(halt)) => return Err(halt),
-        Err(ScriptStop::Refused(mut text) | ScriptStop::AtLimit(mut text)) => {
-            if text == TOO_LONG && !may_be_long {
-                text = TOO_LONG_FOR_CLUSTER.to_owned();
-                if !is_wary {
-                    own.last_runaway.set(Some(Instant::now()));
+        Err(stop) => {
+            let text = match stop {
+                ScriptStop::Halted(halt) => return Err(halt),
+                ScriptStop::Refused(text) | ScriptStop::AtLimit(text) => text,
+                ScriptStop::OutOfTime if may_be_long => TOO_LONG.to_owned(),
+                ScriptStop::OutOfTime => {
+                    if !is_wary {
+                        own.last_runaway.set(Some(Instant::now()));
+                    }
+                    TOO_LONG_FOR_CLUSTER.to_owned()
                 }
-            }
+            };
             if ends_transaction {
                 return Err(WorkHalt::refused(discarded(&text)));
             }

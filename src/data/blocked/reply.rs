@@ -5,6 +5,7 @@ use std::sync::Arc;
 use gridkv_engine::reply::Reply;
 use gridkv_engine::resp::{ReplyToken, is_null};
 use gridkv_net::budget::{ClientBudget, FREE_BYTES, Reservation};
+use gridkv_net::errors::{ErrorCode, error_in};
 use gridkv_net::resp::{Protocol, Writer};
 
 /// A reply that counts against the clients' memory.
@@ -68,17 +69,16 @@ impl AttemptReply {
     }
 
     pub(crate) fn error_text(&self) -> Option<&[u8]> {
-        self.bytes.strip_prefix(b"-").map(<[u8]>::trim_ascii_end)
+        error_in(&self.bytes)
     }
 
-    /// Whether it is an error with one of these first words.
-    pub(crate) fn is_error_of(&self, kinds: &[&str]) -> bool {
-        self.error_text().is_some_and(|text| kinds.iter().any(|kind| text.starts_with(kind.as_bytes())))
+    pub(crate) fn error_code(&self) -> Option<ErrorCode> {
+        ErrorCode::in_reply(&self.bytes)
     }
 
     /// Whether nothing was done, for a reason that passes.
     pub(crate) fn is_passing_failure(&self) -> bool {
-        self.is_error_of(&["TRYAGAIN", "TIMEOUT", "CLUSTERDOWN", "OVERLOADED", "LOADING"])
+        self.error_code().is_some_and(ErrorCode::is_passing)
     }
 
     /// Its strings and scores, whatever arrays they are in.

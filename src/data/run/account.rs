@@ -16,6 +16,7 @@ use std::time::Duration;
 use gridkv_engine::coding::push_field;
 use gridkv_engine::command::{self, AtomicRole, CommandId, Flags, Route, Spec};
 use gridkv_engine::database::Database;
+use gridkv_net::errors::ErrorCode;
 use gridkv_net::frame::{FrameHead, FrameKind};
 use gridkv_net::mesh::CoreId;
 use gridkv_net::request::packed::fields;
@@ -198,7 +199,7 @@ impl CoreAccounts<'_> {
 fn is_rejected(spec: &Spec, text: &[u8]) -> bool {
     match spec.atomic_role() {
         // A script runs until one of its calls lacks memory.
-        AtomicRole::Script if text.starts_with(b"OOM ") => false,
+        AtomicRole::Script if ErrorCode::of(text) == ErrorCode::OutOfMemory => false,
         // The commands of a connection, EXEC among them, have an effect whatever their error is.
         _ => is_refusal(text) && spec.route != Route::Session,
     }

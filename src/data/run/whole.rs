@@ -7,8 +7,8 @@
 //! Not here: the limits themselves (`room`, `terms`, and the store's budget), and those of scripts (`atomic/script`).
 
 use gridkv_engine::command::{Flags, Property, Route, Spec};
-use gridkv_engine::reply::{LCS_TOO_LONG, TOO_MANY_STEPS};
 use gridkv_engine::store::Store;
+use gridkv_net::errors::{ErrorCause, ErrorCode, error_in};
 use gridkv_net::request::packed::Transaction;
 
 use crate::config::settings::Settings;
@@ -19,8 +19,8 @@ const MOST_GROWTH: usize = 64;
 /// The error in a command's reply, if that tells of a limit.
 #[inline]
 pub(crate) fn limit_in(reply: &[u8]) -> Option<String> {
-    let text = reply.strip_prefix(b"-")?.trim_ascii_end();
-    let is_limit = ["OOM ", "MISCONF ", TOO_MANY_STEPS, LCS_TOO_LONG].iter().any(|it| text.starts_with(it.as_bytes()));
+    let text = error_in(reply)?;
+    let is_limit = ErrorCode::of(text).lacks_room() || ErrorCause::of(text) == ErrorCause::TooMuchWork;
     is_limit.then(|| String::from_utf8_lossy(text).into_owned())
 }
 

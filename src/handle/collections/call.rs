@@ -9,6 +9,8 @@ use bytes::Bytes;
 use futures_lite::FutureExt;
 use futures_lite::future::Boxed;
 
+use gridkv_net::errors::ErrorCode;
+
 use super::{Decode, Encode};
 use crate::handle::blocking::block_on;
 use crate::{CommandReply, Error, GridKv};
@@ -61,7 +63,7 @@ impl<T> Future for CollectionCall<T> {
             CallStage::Other(_) | CallStage::Ended => panic!("a call is polled after its end"),
         };
         match reply.poll(cx) {
-            Poll::Ready(Err(Error::Reply(text))) if text.starts_with("CROSSSLOT ") => {
+            Poll::Ready(Err(error)) if error.code() == Some(ErrorCode::CrossSlot) => {
                 Poll::Ready(Err(Error::CrossShard))
             }
             Poll::Ready(reply) => Poll::Ready(reply.and_then(read)),

@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use gridkv_net::errors::ErrorCode;
+
 use super::call::{CallWords, fields, integer, parsed, part, parts};
 use super::pages::PAGE;
 use super::{CollectionCall, Decode, ElementPages, Encode, StreamHandle};
@@ -98,7 +100,7 @@ impl<C: Decode> GroupHandle<C> {
         let call = self.administer("CREATE").text(after).arg("MKSTREAM").done();
         CollectionCall::of(async {
             match call.await {
-                Err(Error::Reply(text)) if text.starts_with("BUSYGROUP ") => Ok(false),
+                Err(error) if error.code() == Some(ErrorCode::BusyGroup) => Ok(false),
                 done => done.map(|()| true),
             }
         })

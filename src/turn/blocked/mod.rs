@@ -13,6 +13,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Instant;
 
+use gridkv_net::errors::ErrorCode;
 use gridkv_net::mesh::CoreId;
 use gridkv_net::request::CallEnd;
 
@@ -170,7 +171,9 @@ impl BlockedStep<'_> {
         let shown = || slowlog::shown(&call.command.words.iter().map(|word| &**word).collect::<Vec<_>>());
         let (spec, mut accounts) = (call.command.spec, self.state.accounts());
         match CallEnd::of_reply(&reply.bytes) {
-            CallEnd::Failed(text) if reply.is_error_of(&["NOPERM"]) => accounts.refuse(Some(spec.id), text),
+            CallEnd::Failed(text) if reply.error_code() == Some(ErrorCode::NoPermission) => {
+                accounts.refuse(Some(spec.id), text)
+            }
             end => accounts.account(sender, spec, &shown, Some(call.work().into()), end),
         }
     }

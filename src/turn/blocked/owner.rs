@@ -7,6 +7,7 @@ use std::sync::Arc;
 use gridkv_engine::command::blocking::AwaitedElements;
 use gridkv_engine::hash::KeyHash;
 use gridkv_engine::store::KeyListener;
+use gridkv_net::errors::ErrorCode;
 
 use super::BlockedStep;
 use crate::cluster::ClusterPart;
@@ -150,7 +151,7 @@ impl BlockedStep<'_> {
         let has_failed = reply.error_text().is_some();
         let pass = match purpose {
             // An earlier key of another type must not keep the call from its own.
-            AttemptPurpose::WokenWithEarlier(turn) if reply.is_error_of(&["WRONGTYPE"]) => {
+            AttemptPurpose::WokenWithEarlier(turn) if reply.error_code() == Some(ErrorCode::WrongType) => {
                 return self.attempt_in_turn(&call, turn);
             }
             AttemptPurpose::Woken(turn) | AttemptPurpose::WokenWithEarlier(turn) => {
@@ -187,8 +188,9 @@ impl BlockedStep<'_> {
         // A key of another type is as good as none, except as the target of a move or the stream of a group.
         let minds_type =
             call.command.target().is_some() || matches!(call.command.awaits, AwaitedElements::Undelivered(_));
-        let was_vain =
-            reply.is_null() || reply.is_passing_failure() || !minds_type && reply.is_error_of(&["WRONGTYPE"]);
+        let was_vain = reply.is_null()
+            || reply.is_passing_failure()
+            || !minds_type && reply.error_code() == Some(ErrorCode::WrongType);
         if reply.is_null() {
             call.command.set_mark(turn.key..turn.key + 1, reply.aux);
         }
@@ -235,7 +237,7 @@ impl BlockedStep<'_> {
     }
 
     fn on_undone(&mut self, call: Arc<BlockedCall>, taken: AttemptReply, reply: &AttemptReply) {
-        if reply.is_passing_failure() || reply.is_error_of(&["OOM", "MISCONF"]) {
+        if reply.is_passing_failure() || reply.error_code().is_some_and(ErrorCode::lacks_room) {
             self.state.blocked.delayed.push_back((after_ms(RETRY_MS), BlockedWork::Undo(call, taken)));
         } else if let Some(error) = reply.error_text().map(String::from_utf8_lossy) {
             let command = call.command.spec.name;

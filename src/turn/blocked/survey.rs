@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use gridkv_engine::command::blocking::IN_XREADGROUP;
+use gridkv_net::errors::ErrorCode;
 
 use super::BlockedStep;
 use crate::data::blocked::call::BlockedCall;
@@ -68,7 +69,7 @@ impl BlockedStep<'_> {
                 .blocked
                 .push(BlockedWork::Visit(call, FirstPass { has_groups: true, ..FirstPass::default() }));
         };
-        if error.is_error_of(&["NOGROUP"]) {
+        if error.error_code() == Some(ErrorCode::NoGroup) {
             error.bytes = [error.bytes.trim_ascii_end(), IN_XREADGROUP.as_bytes(), b"\r\n"].concat();
         }
         self.finish(call, Some(error));

@@ -7,7 +7,7 @@ use std::hash::RandomState;
 
 use gridkv_engine::Millis;
 use gridkv_engine::rdb::{RdbEntry, WholeValue};
-use gridkv_net::feed::{RdbLoad, has_strings_only};
+use gridkv_net::feed::{FeedRefusal, RdbLoad};
 use gridkv_net::line::OneLine;
 
 use super::fingerprint::ValueFingerprint;
@@ -290,7 +290,11 @@ impl KeyCopier {
     }
 
     fn on_refusal(&mut self, key: &WantedKey, error: &str) {
-        let why = if has_strings_only(error) { "collections, because the node stores strings only" } else { REFUSED };
+        let why = if FeedRefusal::of(error) == FeedRefusal::StringsOnly {
+            "collections, because the node stores strings only"
+        } else {
+            REFUSED
+        };
         self.ownership.leave_out(key.id, why);
         self.name(&key.key, &format!("is refused by the node: {}", OneLine(error)));
     }

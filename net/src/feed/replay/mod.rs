@@ -35,11 +35,12 @@ use gridkv_engine::Millis;
 use gridkv_engine::command::replay::{StreamChange, WrittenExpiry};
 use gridkv_engine::database::Database;
 use gridkv_engine::rdb::{DumpPayload, LONG_VALUES, RdbEntry, RdbError, WholeValue};
-use gridkv_engine::store::StoreError;
 use gridkv_engine::together::TogetherRules;
 
 use super::load::{HIGH_DATABASES, LONG_KEYS, is_too_long, random_seed, restore_words};
 use super::{FeedReply, LibraryChange, LibraryCodes};
+use crate::errors::ErrorCode;
+use crate::feed::FeedRefusal;
 use absent::{AbsentKeys, KeyPrint, LossVerdict};
 use meaning::meaning;
 
@@ -113,7 +114,9 @@ pub struct ReplayTicket {
 impl ReplayTicket {
     /// Whether this error says that a module's command, or its value, is beyond the limits of that type.
     pub fn is_beyond_its_type(&self, error: &str) -> bool {
-        self.is_of_module && error.starts_with("ERR ") && !error.contains(" needs cluster version ")
+        self.is_of_module
+            && ErrorCode::of(error) == ErrorCode::General
+            && FeedRefusal::of(error) != FeedRefusal::NeedsUpgrade
     }
 
     /// Whether the key will be removed because of this reply, which the target must then hand back.
@@ -128,7 +131,7 @@ impl ReplayTicket {
 /// Whether the target has refused a change, or a part of it, that the server has made. A server also sends the items
 /// that its Bloom filter was too full for, and an equal filter refuses the same ones.
 pub fn is_own_refusal(reply: &FeedReply) -> bool {
-    matches!(reply, FeedReply::Error(text) if text != "ERR non scaling filter is full")
+    matches!(reply, FeedReply::Error(text) if FeedRefusal::of(text) != FeedRefusal::FilterFull)
 }
 
 /// What the caller must do after a command.
@@ -364,7 +367,8 @@ impl<T: ReplayTarget> Replay<T> {
         while let Some((ticket, reply)) = self.target.next_reply() {
             let ReplayTicket { database, ref key, .. } = ticket;
             let key = TargetKey { database, key, print: self.absent.print(database, key) };
-            let is_refused = matches!(reply, FeedReply::Error(text) if text != StoreError::ValueTooLong.to_string());
+            let is_refused =
+                matches!(reply, FeedReply::Error(text) if FeedRefusal::of(&text) != FeedRefusal::ValueTooLong);
             self.leave_out(key, if is_refused { REFUSED } else { LONG_VALUES })?;
             has_lost = true;
         }

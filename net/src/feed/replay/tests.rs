@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use gridkv_engine::store::StoreError;
 use proptest::prelude::*;
 
 use super::*;

@@ -10,8 +10,10 @@ use gridkv_cluster::era::{PieceEnd, PieceRefusal};
 use gridkv_engine::Millis;
 use gridkv_engine::command::{Flags, Property, Route, Spec, blocking};
 use gridkv_engine::hash::KeyHash;
+use gridkv_engine::resp::is_null;
 use gridkv_engine::store::Store;
 use gridkv_net::budget::ClientBudget;
+use gridkv_net::errors::ErrorCode;
 use gridkv_net::frame::ReplyStatus;
 use gridkv_net::request::Request;
 use gridkv_net::request::packed::Transaction;
@@ -238,14 +240,14 @@ impl<'a> RunExecution<'a> {
         let attempted = if is_tried { store.recorder().attempted_bytes() } else { 0 };
         let is_cramped = takes_rest && terms.rest.is_some() || self.reply.len() > self.limit;
         // By itself a transaction may give its undo up, and so pass that limit.
-        let is_discarded = is_tried && self.reply[start..].starts_with(b"-EXECABORT");
+        let is_discarded = is_tried && ErrorCode::in_reply(&self.reply[start..]) == Some(ErrorCode::ExecAbort);
         let fits = !is_cramped && terms.rest.is_none() && !is_discarded && attempted <= MOST_CHANGED;
         if is_tried && let Err(error) = store.end_attempt(fits) {
             tracing::error!(%error, "the changes of a command could not all be undone");
         }
         let may_wait = |spec: &Spec, args| spec.awaits_keys() && blocking::may_wait(spec, args);
-        let must_wait = matches!(request, Request::Command(spec, args, _) if may_wait(spec, args))
-            && gridkv_engine::resp::is_null(&self.reply[start..]);
+        let must_wait =
+            matches!(request, Request::Command(spec, args, _) if may_wait(spec, args)) && is_null(&self.reply[start..]);
         if must_wait || !fits && (is_read || is_tried) {
             self.is_cramped = is_cramped;
             self.reply.truncate(before);
