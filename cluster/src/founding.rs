@@ -140,7 +140,6 @@ enum Choice {
     Founds,
 }
 
-/// See the file's head.
 #[derive(Debug)]
 pub struct Founding {
     expect: usize,

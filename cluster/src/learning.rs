@@ -108,7 +108,6 @@ fn rate_of(sample: &UseSample, window: &UseWindow) -> f64 {
     f64::from(sample.weight) * 1000.0 / window.ms.max(1) as f64
 }
 
-/// See the file's head.
 #[derive(Debug, Default)]
 pub struct Learner {
     last: UseWindow,

@@ -122,7 +122,7 @@ impl HeatCounter {
     }
 }
 
-/// Samples the accesses of one core and keeps its hot keys; see the file's head. Keys are inner keys.
+/// Samples the accesses of one core and keeps its hot keys. Keys are inner keys.
 #[derive(Debug)]
 pub struct KeyHeat {
     /// Accesses to skip before the next sample.

@@ -25,7 +25,6 @@ pub struct AwaitedEnds {
     pub soon: u64,
 }
 
-/// See the file's head.
 #[derive(Debug, Default)]
 pub(crate) struct JournalWaits {
     /// The mark of the next frame, and how many of its bytes are written ahead or again.

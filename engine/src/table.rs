@@ -66,7 +66,7 @@ const RESERVED_LOAD: usize = 5;
 const MOST_RESERVED: usize = 1 << 16;
 /// No index in the list of segments.
 const NOWHERE: u32 = u32::MAX;
-/// The directory doubles only while it has at most this many entries per segment; see the file's head.
+/// The directory doubles only while it has at most this many entries per segment.
 const DIRECTORY_PER_SEGMENT: usize = 64;
 /// A table of several shards may have more: twice as many per hash bit of the shard, for up to this many bits.
 /// Hash tags may put most entries into one shard, whose part of the directory is smaller the more shards there
@@ -268,7 +268,7 @@ impl Pointer {
     }
 }
 
-/// A hash table that owns records; see the file's head. The fields that a read needs are in its first cache line.
+/// A hash table that owns records. The fields that a read needs are in its first cache line.
 #[derive(Debug)]
 #[repr(C, align(64))]
 pub(crate) struct RecordTable {

@@ -25,7 +25,6 @@ pub struct UseSample {
     pub waited_ms: u32,
 }
 
-/// See the file's head.
 #[derive(Debug, Default)]
 pub struct UseSamples {
     /// Whether requests within one shard or core are sampled. Those over several always may be.

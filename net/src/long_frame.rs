@@ -12,7 +12,6 @@ const SLICE: usize = LONG / 2;
 /// For the frames that a batch has before the long one.
 const ROOM_BEFORE: usize = LONG / 16;
 
-/// See the file's head.
 #[derive(Debug, Default)]
 pub struct LongFrame {
     /// Its length is that of the touched part.

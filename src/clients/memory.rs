@@ -17,7 +17,6 @@ use gridkv_net::session::MemoryVerdict;
 /// How long a request waits for the memory of other clients.
 pub(crate) const LONGEST_WAIT_MS: Millis = 3000;
 
-/// See the file's head.
 #[derive(Debug)]
 pub(crate) struct ConnectionMemory {
     budget: Arc<ClientBudget>,

@@ -15,7 +15,6 @@ use gridkv_engine::hash::ShardId;
 /// Words of the set of shards. With more shards than these have bits, some share a bit.
 const WORDS: usize = 4;
 
-/// See the file's head.
 #[derive(Debug, Default)]
 pub(crate) struct ConnectionWrites {
     /// The connection's number among those of all cores.

@@ -41,7 +41,6 @@ impl WaitingPeerRead {
     }
 }
 
-/// See the file's head.
 #[derive(Debug, Default)]
 pub(crate) struct Backlog {
     pages: VecDeque<(NodeNo, Message<'static>)>,

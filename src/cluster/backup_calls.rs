@@ -93,7 +93,6 @@ pub(crate) enum CallEffect {
     Reply(BackupCall),
 }
 
-/// See the file's head.
 #[derive(Debug, Default)]
 pub(crate) struct BackupMail {
     /// The backup that this node conducts, and the rank of its present step.

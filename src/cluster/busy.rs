@@ -23,7 +23,6 @@ const STUCK: u64 = 1 << 63;
 /// A core's delay counts for so long.
 const DELAY_HOLDS_MS: Millis = 1000;
 
-/// See the file's head.
 #[derive(Debug)]
 pub(crate) struct BusyBoard {
     /// By core: the milliseconds for which it was late, and has not taken note of that.

@@ -72,7 +72,6 @@ struct MovingShards {
     rest_since: Option<Millis>,
 }
 
-/// See the file's head.
 #[derive(Debug, Default)]
 pub(crate) struct MapHistory {
     last: Option<Arc<Map>>,

@@ -18,7 +18,6 @@ pub(crate) struct LeadTotals {
     pub(crate) batches: u64,
 }
 
-/// See the file's head.
 #[derive(Debug, Default)]
 pub(crate) struct LeadLoad {
     /// At the beginning of the present window.

@@ -30,7 +30,6 @@ pub(crate) struct PausedRequest {
     until: Millis,
 }
 
-/// See the file's head.
 #[derive(Default)]
 pub(crate) struct PausedRequests {
     /// Whether the map makes requests wait.

@@ -21,7 +21,6 @@ const TIME_TO_ASK: Duration = Duration::from_secs(1);
 /// The library reads the roles by itself after this time.
 const KEEPS_ROLES: Duration = Duration::from_secs(60);
 
-/// See the file's head.
 pub(crate) struct MasterPromotion {
     at: Instant,
     notices_sent: usize,

@@ -48,7 +48,6 @@ pub(crate) struct SeenNode {
     pub(crate) is_here: bool,
 }
 
-/// See the file's head.
 #[derive(Clone, Debug)]
 pub(crate) struct SentinelView {
     /// If no node is ready, it is the last master, and down.

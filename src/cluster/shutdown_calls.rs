@@ -64,7 +64,6 @@ pub(crate) struct ShutdownAnswers {
     pub(crate) stopping: BTreeSet<NodeNo>,
 }
 
-/// See the file's head.
 #[derive(Debug, Default)]
 pub(crate) struct ShutdownMail {
     /// The shutdown that this node conducts.

@@ -10,7 +10,7 @@ use gridkv_engine::Millis;
 /// How long the control plane may take to tell.
 const DOUBT_MS: Millis = 1000;
 
-/// See the file's head. An idle core looks several times a second.
+/// An idle core looks several times a second.
 #[derive(Debug, Default)]
 pub(super) struct StandstillWatch {
     looked_at: Option<Millis>,

@@ -2,7 +2,6 @@
 
 use arc_swap::ArcSwapOption;
 
-/// See the file's head.
 #[derive(Debug, Default)]
 pub(crate) struct StartStage {
     step: ArcSwapOption<&'static str>,

@@ -15,7 +15,6 @@ use crate::data::gate::{Gate, GatedQueue};
 /// The default of [`Unlogged::most_bytes`].
 const MOST_BYTES: usize = 64 << 20;
 
-/// See the file's head.
 #[derive(Debug)]
 pub(crate) struct Unlogged {
     answers: GatedQueue<(Send, Vec<u8>)>,

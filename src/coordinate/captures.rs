@@ -40,7 +40,7 @@ struct CaptureHolder {
     pages: u64,
 }
 
-/// See the file's head. Dropping it frees what the stores hold.
+/// Dropping it frees what the stores hold.
 pub(crate) struct CaptureReader {
     core: CoreRc,
     id: u64,

@@ -129,7 +129,6 @@ struct LaneEnd<T>(Mutex<T>);
 type LaneEntry = (Producer<LaneCall>, Arc<()>);
 type LaneExit = (Consumer<LaneCall>, Weak<()>);
 
-/// See the file's head.
 pub(crate) struct CallLanes {
     /// Their number is a power of two.
     producers: Box<[LaneEnd<Option<LaneEntry>>]>,

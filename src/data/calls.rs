@@ -40,7 +40,7 @@ pub(crate) type ReplyTicket = LoanClaim<CallParcel>;
 /// Shared by all cores that one call has asked. The caller wakes up only when the last core drops it.
 pub(crate) type LastReply = Arc<oneshot::Sender<()>>;
 
-/// See the file's head. It is small, because its cache lines move between the caller and the core.
+/// It is small, because its cache lines move between the caller and the core.
 #[derive(Debug, Default)]
 pub(crate) struct CallParcel {
     /// The requests, and later their replies.

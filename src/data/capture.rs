@@ -23,7 +23,6 @@ const PROGRESSES: [CaptureProgress; 4] =
 const FAILED: u8 = 4;
 pub(crate) const UNREADABLE_CAPTURE: &str = "the reply of another node cannot be read";
 
-/// See the file's head.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CaptureStep {
     /// Makes this moment that of the shard.

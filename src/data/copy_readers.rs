@@ -14,7 +14,6 @@ const READS: u8 = 1;
 /// A call has ended without waiting for them. It is never set after [`READS`].
 const IS_AHEAD: u8 = 2;
 
-/// See the file's head.
 #[derive(Debug, Default)]
 pub(crate) struct CopyReaders(AtomicU8);
 

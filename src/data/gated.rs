@@ -10,7 +10,6 @@ use super::ChangeStamp;
 use super::calls::ReplyTo;
 use super::gate::GatedQueue;
 
-/// See the file's head.
 #[derive(Default)]
 pub(crate) struct GatedWork {
     /// Replies to foreign threads.

@@ -31,7 +31,7 @@ pub(crate) enum CachedLevels {
     One,
 }
 
-/// See the file's head. Only its core writes it.
+/// Only its core writes it.
 #[derive(Debug)]
 #[repr(align(64))]
 pub(crate) struct CacheLease {

@@ -196,7 +196,6 @@ pub(crate) type LockHint = (CoreId, oneshot::Sender<()>);
 /// Work that may run only while no key of the core is locked.
 pub(crate) type UnlockedWork = Box<dyn FnOnce(&mut CoreState)>;
 
-/// See the file's head.
 #[derive(Default)]
 pub(crate) struct CoreLockTable {
     holders: NumberMap<u64, LockHolder>,

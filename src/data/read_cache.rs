@@ -130,7 +130,6 @@ struct ReadTallies {
     ended: Vec<CachedReads>,
 }
 
-/// See the file's head.
 #[derive(Debug)]
 pub(crate) struct ReadCache {
     limit: usize,

@@ -23,7 +23,7 @@ const MOST_STEPS: usize = 1 << 16;
 /// So many bytes of a reply that is refused count as a step.
 const WASTED_PER_STEP: usize = 16 << 10;
 
-/// See the file's head. By default a reply is written whole, however long.
+/// By default a reply is written whole, however long.
 #[derive(Default)]
 pub(crate) struct ReplyTerms<'a> {
     pub(crate) budget: Option<&'a Arc<ClientBudget>>,

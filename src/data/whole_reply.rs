@@ -24,7 +24,6 @@ pub(crate) fn encoder_of(protocol: Protocol) -> ReplyEncoder {
     }
 }
 
-/// See the file's head.
 pub(crate) struct WholeReply {
     pub(crate) bytes: Vec<u8>,
     protocol: Protocol,

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use gridkv_engine::database::Database;
 use gridkv_net::request::{PresentRules, Request};
 
-/// See the file's head. The rules may change, so all keys of one request need the same value of this.
+/// The rules may change, so all keys of one request need the same value of this.
 pub(super) struct KeyNames<'a>(pub(super) PresentRules<'a>);
 
 impl KeyNames<'_> {

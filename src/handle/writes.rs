@@ -25,7 +25,6 @@ impl KeyState<'_> {
     pub(super) const ABSENT: KeyState<'static> = KeyState { value: None, expires_at: 0 };
 }
 
-/// See the file's head.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum ShortWrite<'a> {
     /// Its result is whether it has written.

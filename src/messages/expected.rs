@@ -15,7 +15,6 @@ const EXPECTED_MS: Millis = 5000;
 /// What a ticket takes here besides its tally.
 const PER_TICKET: usize = 96;
 
-/// See the file's head.
 #[derive(Debug, Default)]
 pub(super) struct ExpectedTickets {
     /// The [tally](super::tally) of the messages of each ticket that has not come.

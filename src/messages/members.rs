@@ -56,7 +56,6 @@ enum MemberContact {
     Left,
 }
 
-/// See the file's head.
 #[derive(Debug)]
 pub(super) struct MemberMail {
     contact: MemberContact,

@@ -41,7 +41,6 @@ struct AwaitedBatch {
     behind: Vec<(MailSender, Vec<u8>)>,
 }
 
-/// See the file's head.
 #[derive(Debug, Default)]
 pub(super) struct EventMerge {
     /// The messages before the first batch.

@@ -69,7 +69,6 @@ pub(crate) enum Confirmation {
     Task(oneshot::Sender<()>),
 }
 
-/// See the file's head.
 pub(crate) struct CoreMessages {
     here: u16,
     post: Arc<PostOffice>,

@@ -29,7 +29,6 @@ struct Mailbox {
     signal: Arc<Signal>,
 }
 
-/// See the file's head.
 pub(crate) struct PostOffice {
     /// Differs from that of any other node.
     pub(super) id: u64,

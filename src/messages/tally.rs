@@ -58,7 +58,6 @@ impl<'a> TallyEntry<'a> {
 
 type TalliedNames = BTreeMap<Box<[u8]>, (bool, u64)>;
 
-/// See the file's head.
 #[derive(Debug, Default)]
 pub(super) struct ChannelTally {
     /// For each of [`KINDS`]: whether a name is a beginning, and its messages.

@@ -15,7 +15,6 @@ const MOST_EXPORTS: usize = 8;
 /// An export that has been silent for so long is forgotten.
 const FORGOTTEN_MS: Millis = 24 * 3600 * 1000;
 
-/// See the file's head.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ToolReports {
     /// The moment of the last backup; 0 if there is none.

@@ -13,7 +13,7 @@ use gridkv_engine::disk::{BackupManifest, DiskError, StoredItem, StoredNode};
 use gridkv_engine::journal::ShardNote;
 use gridkv_engine::store::Store;
 
-/// See the file's head.
+/// The replicas in one part of a backup, which stand in for a lost part.
 #[derive(Debug)]
 pub struct StandInPart {
     /// It is not kept open, because only one reader at a time may have it.

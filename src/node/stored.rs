@@ -42,7 +42,7 @@ struct StoredCopy {
     changes: u64,
 }
 
-/// See the file's head.
+/// The newest copy of each shard among the files of a cluster's nodes.
 #[derive(Debug)]
 pub struct StoredCluster {
     nodes: Vec<StoredNode>,

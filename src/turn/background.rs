@@ -30,7 +30,6 @@ const ROUND: Duration = Duration::from_millis(100);
 /// Entries per slice: takes far less than half a millisecond, even with a cache miss each.
 const SLICE_ENTRIES: usize = 512;
 
-/// See the file's head.
 pub(super) struct BackgroundWork {
     queue: BackgroundQueue,
     /// The task that does further slices shares it.

@@ -18,7 +18,6 @@ const BYTES_PER_PAUSE: usize = 256 << 20;
 const LEAST_BYTES: usize = 1 << 20;
 const LEAST_PART: usize = 32;
 
-/// See the file's head.
 #[derive(Debug, Default)]
 pub(super) struct Defragmenter {
     running: Option<Relocation>,

@@ -13,7 +13,6 @@ use crate::cores::gather::begin_on_core;
 /// It leaves time for a round that is late.
 const BETWEEN_REFILLS: Duration = Duration::from_millis(CACHED_FOR_MS - 10_000);
 
-/// See the file's head.
 pub(super) struct FirstReadWork {
     /// When the caches of threads were last outdated. Their next reads then come to the store.
     refilled: Instant,

@@ -26,7 +26,6 @@ const IDLE: Duration = Duration::from_millis(100);
 /// The shortest time over which the load of a core is taken.
 const LOAD_WINDOW: Duration = Duration::from_millis(50);
 
-/// See the file's head.
 pub(crate) struct CoreTimer {
     pulse: CorePulse,
     background: BackgroundWork,

@@ -14,7 +14,6 @@ struct FindingCount {
     example: String,
 }
 
-/// See the file's head.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Findings(Vec<FindingCount>);
 

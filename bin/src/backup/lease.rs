@@ -17,7 +17,7 @@ pub(super) const ABANDONED: Duration = Duration::from_secs(600);
 const RENEWAL: Duration = Duration::from_secs(30);
 const UNPOISONED: &str = "no thread panics with it";
 
-/// See the file's head. Dropping it ends the lease.
+/// Dropping it ends the lease.
 pub(super) struct BackupLease {
     /// When the last renewal began, by a clock that goes on while the machine sleeps; `None` once it was too late.
     renewed: Arc<Mutex<Option<SystemTime>>>,

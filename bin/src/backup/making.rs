@@ -29,7 +29,6 @@ use crate::server::ServerFault;
 /// The pauses between the tries to read a moment. Together they outlast a failover.
 const PAUSES_MS: [u64; 6] = [250, 1000, 2000, 4000, 8000, 16_000];
 
-/// See the file's head.
 pub(super) struct BackupMaker<'a> {
     pub(super) place: &'a Arc<dyn BackupPlace>,
     /// Any of them will do.

@@ -65,7 +65,6 @@ pub(super) fn offer(place: &dyn BackupPlace, piece: &UsedPiece, seed: u64) -> Re
     })
 }
 
-/// See the file's head.
 pub(super) struct RecordMatcher<I: Iterator> {
     ahead: Peekable<I>,
     /// The pieces whose ranges have the last hash, each with the places of its records.

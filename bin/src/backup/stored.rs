@@ -24,7 +24,6 @@ const NAMED: usize = 20;
 /// The opcode that selects a database. With it between them, records make a file.
 const BETWEEN_RECORDS: u8 = 0xfe;
 
-/// See the file's head.
 pub(crate) struct StoredBackup {
     place: Arc<dyn BackupPlace>,
     _lease: Option<BackupLease>,

@@ -93,7 +93,6 @@ enum ReadingStep {
     FilterChunk(u64),
 }
 
-/// See the file's head.
 pub(super) struct KeyReading<'a> {
     key: &'a DatabaseKey,
     abilities: ReadAbilities,

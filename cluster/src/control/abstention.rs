@@ -13,7 +13,6 @@ use super::life::{OwnLife, SILENT_MS};
 use crate::ids::Now;
 use crate::planted::{Bug, Planted};
 
-/// See the file's head.
 #[derive(Debug)]
 pub(super) struct Abstention {
     /// The boot of the last life that the directory knew. `None` once this process was admitted.

@@ -12,7 +12,6 @@ use super::life::OwnLife;
 use super::message::Body;
 use crate::ids::{NodeNo, Now};
 
-/// See the file's head.
 #[derive(Default)]
 pub(super) struct ClockRounds {
     clocks: Clocks,

@@ -46,7 +46,6 @@ pub(super) struct ContactChanges {
     pub(super) asks_voters: bool,
 }
 
-/// See the file's head.
 pub(super) struct Contact {
     settings: MembershipSettings,
     /// Exists from the admission of a life until the next life begins.

@@ -31,7 +31,6 @@ const UNANSWERED: u8 = 5;
 /// How long after its last move a node that was only slow is asked again.
 const EXCUSED_MS: Millis = 60_000;
 
-/// See the file's head.
 #[derive(Debug, Default)]
 pub(super) struct JoinerWatch {
     /// The nodes that shards move to, and voters.

@@ -17,7 +17,6 @@ use crate::map::{Candidate, Map, NodeStorage, Standing};
 /// How long a cluster or its voters must be silent before this node takes them for gone.
 pub(super) const SILENT_MS: Millis = 10_000;
 
-/// See the file's head.
 #[derive(Debug)]
 pub(super) struct OwnLife {
     about: Candidate,

@@ -66,7 +66,6 @@ impl LinkOutages {
     }
 }
 
-/// See the file's head.
 #[derive(Debug, Default)]
 pub(super) struct LinkLosses {
     doubted_until: Millis,

@@ -49,7 +49,6 @@ pub(super) enum CallerProof {
     KnowsAddress,
 }
 
-/// See the file's head.
 #[derive(Debug, Default)]
 pub(super) struct OldMembers {
     /// When the node founds its cluster. `None` until it has begun to listen.

@@ -35,7 +35,6 @@ impl MemberStatus {
     }
 }
 
-/// See the file's head.
 #[derive(Debug)]
 pub(super) struct StatusReporter {
     /// The newest epoch that all cores have adopted.

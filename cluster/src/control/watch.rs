@@ -54,7 +54,7 @@ pub(super) fn lost(before: &Map, after: &Map) -> usize {
     before.placements.iter().zip(&after.placements).filter(|(before, after)| before.losses < after.losses).count()
 }
 
-/// Number of shards at risk; see the file's head.
+/// Number of shards at risk.
 pub fn at_risk(map: &Map, alive: &BTreeSet<NodeNo>) -> usize {
     let risky = |placement: &&Placement| {
         let copies = placement.replicas.len();

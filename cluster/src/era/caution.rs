@@ -20,7 +20,7 @@ const PARTS_AFTER_MAP: Millis = 10;
 /// Earlier misses are forgotten after so many times the least time without one.
 const FORGOTTEN_AFTER: Millis = 360;
 
-/// See the file's head. It outlasts eras.
+/// It outlasts eras.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct LeadCaution {
     until: Millis,

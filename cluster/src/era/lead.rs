@@ -60,7 +60,7 @@ struct UndecidedBatch {
     rounds: u32,
 }
 
-/// See the file's head. It lasts for one era.
+/// It lasts for one era.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct BatchLead {
     /// The last batch that has got a number.

@@ -110,7 +110,6 @@ struct Probation {
     has_begun: bool,
 }
 
-/// See the file's head.
 #[derive(Debug, Default)]
 pub(crate) struct NetworkJudge {
     pub(crate) planted: Planted,

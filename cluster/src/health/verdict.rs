@@ -178,7 +178,6 @@ pub struct ShardCounts {
     pub losses: u64,
 }
 
-/// See the file's head.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HealthVerdict {
     /// The state of the cluster.

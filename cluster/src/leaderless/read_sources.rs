@@ -20,7 +20,6 @@ struct ReadSource {
     doubted_until: Millis,
 }
 
-/// See the file's head.
 #[derive(Debug, Default)]
 pub(super) struct ReadSources(Vec<ReadSource>);
 

@@ -49,7 +49,6 @@ struct UnequalShard {
     exchanges_left: usize,
 }
 
-/// See the file's head.
 #[derive(Debug)]
 pub(crate) struct Sealing {
     /// The wall clock when the core was sealed.

@@ -58,7 +58,6 @@ pub(super) struct UncommittedPart {
     pub(super) tag: PartTag,
 }
 
-/// See the file's head.
 #[derive(Clone, Debug, Default)]
 #[repr(C)]
 pub(super) struct RecordLog {

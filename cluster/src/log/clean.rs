@@ -40,7 +40,6 @@ impl ShardCopy {
             || (self.applied + 1..=last).flat_map(|at| keys_of(&log.record(at))).any(|it| it.is_none() || it == key)
     }
 
-    /// See the file's head.
     #[inline]
     pub(super) fn is_clean(
         &self,

@@ -32,7 +32,6 @@ pub(super) fn digest_word(digest: &Digest) -> u64 {
     xxh3_64_with_seed(digest.leaves.map(u64::to_le_bytes).as_flattened(), digest.count)
 }
 
-/// See the file's head.
 #[derive(Clone, Debug, Default)]
 #[repr(C)]
 pub(super) struct ShardCopy {

@@ -18,7 +18,6 @@ pub(super) const TRIPS_FOR_PAGE: Millis = 5;
 /// Most times that a page grows.
 const MOST_STRETCH: Millis = 32;
 
-/// See the file's head.
 #[derive(Clone, Debug, Default)]
 pub(super) struct LinkDistance {
     /// The round that is being timed, and when it left.

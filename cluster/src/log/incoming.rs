@@ -37,7 +37,6 @@ impl IncomingRequest {
     }
 }
 
-/// See the file's head.
 #[derive(Clone, Debug, Default)]
 pub(super) struct IncomingRequests {
     queue: VecDeque<IncomingRequest>,

@@ -15,7 +15,6 @@ use super::wire::Demand;
 use crate::era::pieces::SequencedRequest;
 use crate::ids::NodeNo;
 
-/// See the file's head.
 #[derive(Clone, Debug, Default)]
 pub(super) struct OpenBatch {
     pub(super) held: UsedShards,

@@ -51,7 +51,6 @@ pub(super) enum ServedRequest {
     Held { index: u64, needs_echo: bool, reply: Vec<u8> },
 }
 
-/// See the file's head.
 #[derive(Clone, Debug)]
 #[repr(C)]
 pub(super) struct Primary {

@@ -11,7 +11,6 @@ const PART_BITS: u32 = 10;
 /// The time over which the speed is taken.
 const PACE_MS: Millis = 1000;
 
-/// See the file's head.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct SyncPace {
     at: Millis,

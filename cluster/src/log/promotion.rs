@@ -43,7 +43,6 @@ struct FetchSource {
     gives_up_at: Millis,
 }
 
-/// See the file's head.
 #[derive(Clone, Debug)]
 pub(super) struct Promotion {
     pub(super) answers: Vec<(NodeNo, LogStanding)>,

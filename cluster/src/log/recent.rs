@@ -3,7 +3,6 @@
 //!
 //! Age is counted in bytes of all shards, in two generations. So no record needs a time.
 
-/// See the file's head.
 #[derive(Clone, Debug, Default)]
 pub(super) struct RecentRecords {
     /// For each shard, its last index when the former generation began, and when the present one did.

@@ -156,7 +156,6 @@ impl NotedCopy {
     }
 }
 
-/// See the file's head.
 #[derive(Clone, Debug)]
 pub struct LogRecovery {
     first: u16,

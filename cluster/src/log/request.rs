@@ -56,7 +56,6 @@ pub(super) const TRIPS_TO_FAIL_OVER: Millis = 10;
 /// So does one that a bulk transaction holds up.
 const TIMEOUTS_TO_PREPARE: Millis = 20;
 
-/// See the file's head.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RequestProgress {
     New,

@@ -37,7 +37,6 @@ struct ListEnds {
     last: u64,
 }
 
-/// See the file's head.
 #[derive(Clone, Debug)]
 pub(super) struct RequestTable {
     /// Their number is a power of two.

@@ -59,7 +59,7 @@ pub(super) struct SectionSource {
     pub(super) gaps: Option<u64>,
 }
 
-/// See the file's head. A turn meets too many shards for them to stay in the CPU's caches, so the fields that the usual
+/// A turn meets too many shards for them to stay in the CPU's caches, so the fields that the usual
 /// request needs lie together: from the end of `requests` to the start of `copy`.
 #[derive(Clone, Debug)]
 #[repr(C, align(64))]

@@ -69,7 +69,6 @@ struct PageQuestion {
     page: Option<SyncPage>,
 }
 
-/// See the file's head.
 #[derive(Clone, Copy, Debug)]
 struct SyncGap {
     /// The bytes that had no room.
@@ -78,7 +77,6 @@ struct SyncGap {
     is_pruned: bool,
 }
 
-/// See the file's head.
 #[derive(Clone, Debug)]
 pub(super) struct FullSync {
     pub(super) cursor: KeyHash,

@@ -84,7 +84,6 @@ impl WaitingReply {
     }
 }
 
-/// See the file's head.
 #[derive(Clone, Debug, Default)]
 pub(super) struct WaitingReplies {
     /// Each with the round that must be echoed, or 0. Indexes and rounds rise, but for retries.

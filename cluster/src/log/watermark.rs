@@ -47,7 +47,6 @@ struct SharedCount {
     siblings: Vec<(u16, u64, u64)>,
 }
 
-/// See the file's head.
 #[derive(Clone, Debug)]
 pub(super) struct Watermark {
     /// As in the map that the core has adopted.

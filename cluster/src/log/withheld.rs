@@ -14,7 +14,6 @@ use std::collections::VecDeque;
 use gridkv_engine::journal::{Changes, JournalChange};
 use gridkv_engine::store::{Store, StoreError};
 
-/// See the file's head.
 #[derive(Clone, Debug, Default)]
 pub(super) struct WithheldChanges {
     /// Those of each record that has any, with its index.

@@ -256,7 +256,6 @@ struct Probe {
     heard: bool,
 }
 
-/// See the file's head.
 pub struct Membership {
     cluster: u64,
     settings: MembershipSettings,

@@ -159,7 +159,6 @@ impl PlannerView {
     }
 }
 
-/// See the file's head.
 #[derive(Debug, Default)]
 pub struct Planner {
     settings: PlannerSettings,

@@ -129,7 +129,6 @@ struct Shunning {
     shards: BTreeSet<u16>,
 }
 
-/// See the file's head.
 #[derive(Debug, Default)]
 pub(super) struct Primaries {
     /// The primary and term of each shard at the last look.

@@ -21,7 +21,6 @@ pub struct ShardTime {
     pub first_end: Millis,
 }
 
-/// See the file's head.
 #[derive(Debug, Default)]
 pub struct TxnClock {
     latest: Option<Millis>,

@@ -200,7 +200,7 @@ enum TryEnd {
     Over(TxnEnd),
 }
 
-/// One transaction; see the file's head.
+/// One transaction.
 #[derive(Debug)]
 pub struct TxnCoordinator<H> {
     /// Its core.

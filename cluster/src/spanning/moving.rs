@@ -76,7 +76,6 @@ pub trait LayoutHost {
 /// An edit of the rules or their notes.
 pub type LayoutEdit<'a> = dyn FnMut(&mut GroupLayout) -> Result<(), String> + 'a;
 
-/// See the file's head.
 pub enum LayoutChange<'a> {
     /// It may run several times.
     Edit(&'a mut LayoutEdit<'a>),

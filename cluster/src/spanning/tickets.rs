@@ -48,7 +48,6 @@ impl TicketName {
     }
 }
 
-/// See the file's head.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MessageTicket {
     /// Its own.

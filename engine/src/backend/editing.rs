@@ -25,7 +25,7 @@ pub(crate) struct FoundEntry {
     slot: RecordSlot,
 }
 
-/// Where a lent collection is. See the file's head.
+/// Where a lent collection is.
 #[derive(Debug, Default)]
 pub(crate) enum EditSite {
     /// The borrower has a collection of its own.

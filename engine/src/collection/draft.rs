@@ -68,7 +68,6 @@ impl InverseEdits {
     }
 }
 
-/// See the file's head.
 #[derive(Debug)]
 pub struct CollectionDraft {
     pub(crate) collection: Collection,

@@ -26,7 +26,6 @@ use crate::buffer::ReadyMemory;
 const SHORT_CUT: usize = 32;
 const REMOVED_BY_PUT: usize = 2;
 
-/// See the file's head.
 #[derive(Clone, Debug)]
 pub(super) struct MemberNames {
     pub(super) tree: Tree,

@@ -46,7 +46,6 @@ pub(crate) struct RelocationCursor {
     pub(crate) rank: usize,
 }
 
-/// See the file's head.
 #[derive(Debug)]
 #[doc(hidden)]
 pub struct Relocation {

@@ -428,7 +428,6 @@ impl TreeRules {
     }
 }
 
-/// See the file's head.
 #[derive(Clone, Debug)]
 pub(super) struct Tree {
     rules: TreeRules,

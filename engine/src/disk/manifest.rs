@@ -28,7 +28,6 @@ const FILE: &str = "manifest";
 const FORMAT: u64 = 1;
 const CHECKSUM: &str = "checksum = ";
 
-/// See the file's head.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BackupManifest {
     /// The number of the cluster.

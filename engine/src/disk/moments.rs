@@ -44,7 +44,6 @@ impl Drop for LinkFolder {
     }
 }
 
-/// See the file's head.
 #[derive(Debug)]
 pub struct StoredNode {
     place: Arc<DataDirectory>,

@@ -27,7 +27,7 @@ pub trait PostTarget {
     fn prefetch(&self, _hashes: &[KeyHash]) {}
 }
 
-/// See the file's head. A board has one.
+/// A board has one.
 #[derive(Debug, Default)]
 pub struct PostKeeper {
     version: u64,

@@ -23,7 +23,7 @@ const STEPS_OF_PART: usize = 32;
 /// The encoding of a long collection hands its bytes over when it has so many.
 const HANDED_OVER: usize = 16 << 10;
 
-/// Writes and reads records; see the file's head.
+/// Writes and reads records.
 #[derive(Clone, Copy, Debug)]
 pub struct KeyRecords;
 

@@ -22,7 +22,6 @@ struct AbsentKey {
     removed: Hlc,
 }
 
-/// See the file's head.
 #[derive(Debug, Default)]
 pub(super) struct WatchedAbsences {
     /// The newer half, and the older one.

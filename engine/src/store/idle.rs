@@ -47,7 +47,6 @@ pub(super) struct LastRead {
     known_since: Millis,
 }
 
-/// See the file's head.
 #[derive(Debug, Default)]
 pub(super) struct FirstReads {
     unmarked: Vec<(KeyHash, Millis)>,

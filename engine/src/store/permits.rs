@@ -50,7 +50,6 @@ impl LoadPermit {
     }
 }
 
-/// See the file's head.
 #[derive(Debug, Default)]
 pub(super) struct LoadPermits {
     /// By the key's hash, and a random token of the load.

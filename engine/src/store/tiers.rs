@@ -19,7 +19,7 @@ const READS_TO_STAY: u8 = 3;
 /// Most values that are known to have come from disk lately.
 const MOST_BROUGHT: usize = 256;
 
-/// What a store knows of the traffic between its memory and its disk; see the file's head.
+/// What a store knows of the traffic between its memory and its disk.
 #[derive(Debug)]
 pub struct Tiers {
     /// Keys whose values were brought from disk lately, the latest last.

@@ -26,7 +26,6 @@ const BITS: usize = u64::BITS as usize;
 #[repr(align(128))]
 pub(super) struct SiblingBell(AtomicU64);
 
-/// See the file's head.
 #[derive(Debug)]
 pub(super) struct WatchedSiblings {
     here: usize,

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 /// Clients get one of so many places, so a busy link does not shut them out.
 const CLIENTS_SHARE: u32 = 4;
 
-/// See the file's head. A driver takes from its own queue only while this is empty.
+/// A driver takes from its own queue only while this is empty.
 pub(super) struct Lanes<T> {
     urgent: VecDeque<T>,
     ordinary: VecDeque<T>,

@@ -4,7 +4,6 @@
 
 use super::scripts::ScriptRun;
 
-/// See the file's head.
 #[derive(Debug, Default)]
 pub(super) struct SessionBarrier {
     /// The slot that must be answered before reading continues.

@@ -73,7 +73,6 @@ impl SessionInput {
     }
 }
 
-/// See the file's head.
 #[derive(Debug, Default)]
 pub(super) struct InputBuffer {
     bytes: Vec<u8>,

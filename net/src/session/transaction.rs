@@ -71,7 +71,6 @@ pub(super) fn bytes_of(args: &[impl AsRef<[u8]>]) -> usize {
     args.iter().map(|arg| arg.as_ref().len() + PER_ARGUMENT).sum()
 }
 
-/// See the file's head.
 #[derive(Debug, Default)]
 pub(super) struct SessionTransaction {
     pub(super) multi: Option<Multi>,

@@ -10,7 +10,6 @@ use super::waited::WithdrawnRequest;
 const FIRST_WINDOW: usize = 16;
 pub(super) const SMALL_ANSWER: usize = 4 << 10;
 
-/// See the file's head.
 #[derive(Debug)]
 pub(super) struct RequestWindow {
     /// Most outstanding replies at the moment; 0 while the session [drains](super::Session::drain).

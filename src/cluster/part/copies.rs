@@ -10,7 +10,6 @@ use gridkv_cluster::view::View;
 use super::ClusterPart;
 use crate::cluster::Level;
 
-/// See the file's head.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct CopyCounts {
     /// The copies of the shard with the fewest, and of that with the most.

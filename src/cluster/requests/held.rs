@@ -85,7 +85,6 @@ struct ShardTraffic {
     in_log: u32,
 }
 
-/// See the file's head.
 #[derive(Debug, Default)]
 pub(super) struct HeldRequests {
     /// By the number of the shard.

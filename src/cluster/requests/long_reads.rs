@@ -45,7 +45,6 @@ struct KeptRead {
     asked_at: Option<Millis>,
 }
 
-/// See the file's head.
 #[derive(Default)]
 pub(super) struct LongReads {
     /// The one that has had a slice last is last.

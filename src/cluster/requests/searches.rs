@@ -27,7 +27,6 @@ enum SearchStage {
     Answered(OrderReply, Reservation, Option<Millis>),
 }
 
-/// See the file's head.
 #[derive(Default)]
 pub(crate) struct PeerSearches(Vec<(ReadName, SearchStage)>);
 

@@ -39,7 +39,6 @@ pub(crate) fn slots_of(keyspace: Keyspace, ShardId(shard): ShardId) -> RangeIncl
     if keyspace.by_slots { shard * each..=shard * each + (each - 1) } else { ALL_SLOTS }
 }
 
-/// See the file's head.
 #[derive(Debug)]
 pub(super) struct FeedPlan {
     keyspace: Keyspace,

@@ -25,7 +25,6 @@ const NO_CONNECTION: &str = "ERR this command needs a connection of its own";
 const GONE: &str = "ERR the client has gone";
 const TOO_SLOW: &str = "TRYAGAIN the client has read nothing for two minutes";
 
-/// See the file's head.
 pub(super) struct ReplyOutlet<'a> {
     core: &'a CoreRc,
     caller: &'a Caller,

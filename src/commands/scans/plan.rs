@@ -21,7 +21,6 @@ pub(super) struct ShardSize {
     pub(super) entries: usize,
 }
 
-/// See the file's head.
 #[derive(Debug)]
 pub(super) struct ScanPlan<'a> {
     keyspace: Keyspace,

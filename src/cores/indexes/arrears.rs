@@ -64,7 +64,6 @@ pub(super) struct IndexWork {
     is_changing: bool,
 }
 
-/// See the file's head.
 pub(super) struct KeptIndex {
     id: u64,
     pub(super) schema: Rc<DocumentSchema>,

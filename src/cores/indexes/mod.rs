@@ -48,7 +48,6 @@ pub(crate) struct OpenCursor {
     pub(crate) idle_until: Instant,
 }
 
-/// See the file's head.
 pub(crate) struct CoreIndexes {
     /// By the ids of their definitions, each of which has an error instead if this program cannot read it.
     kept: RefCell<BTreeMap<u64, Result<Rc<KeptIndex>, String>>>,

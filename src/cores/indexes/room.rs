@@ -11,7 +11,7 @@ use gridkv_search::{SearchError, SearchRoom};
 /// The answers of one node to one question of another. They travel as one message of the log.
 const MOST_PEER_BYTES: usize = 64 << 20;
 
-/// See the file's head. All comes back when it is dropped.
+/// All comes back when it is dropped.
 #[derive(Debug)]
 pub(crate) struct QueryRoom {
     /// `None` for the application that embeds the node, which is no client.

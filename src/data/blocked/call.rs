@@ -60,7 +60,6 @@ pub(crate) enum ClaimRelease {
     End,
 }
 
-/// See the file's head.
 pub(crate) struct BlockedCall {
     /// Rises in the order of arrival.
     pub(crate) ticket: u64,

@@ -37,7 +37,7 @@ struct BlockedCaller {
     denial: Option<CommandDenial>,
 }
 
-/// See the file's head. The numbers are tickets.
+/// The numbers are tickets.
 #[derive(Default)]
 pub(crate) struct BlockedCallers {
     all: BTreeMap<u64, BlockedCaller>,

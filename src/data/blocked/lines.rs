@@ -53,7 +53,6 @@ pub(crate) struct LineTurn {
     changes: u64,
 }
 
-/// See the file's head.
 #[derive(Default)]
 pub(crate) struct WaitingLines {
     lines: BTreeMap<LineName, WaitingLine>,

@@ -33,7 +33,6 @@ pub(crate) enum SurveyAim {
     Groups,
 }
 
-/// See the file's head.
 pub(crate) struct KeySurvey {
     pub(crate) aim: SurveyAim,
     /// The lanes that have not ended, and the replies that say something, by the numbers of their keys.

@@ -42,7 +42,6 @@ struct RunDraft {
     voters: Vec<CoreId>,
 }
 
-/// See the file's head.
 #[derive(Default)]
 pub(crate) struct SequenceDrafts {
     run: RunDraft,

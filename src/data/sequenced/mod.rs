@@ -102,7 +102,6 @@ impl HeldPart {
     }
 }
 
-/// See the file's head.
 pub(crate) struct CoreSequence {
     pub(crate) lanes: SequenceLanes,
     pub(crate) drafts: SequenceDrafts,

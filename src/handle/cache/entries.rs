@@ -122,7 +122,7 @@ fn short_block<const LEN: usize>(key: &[u8], value: &[u8]) -> Bytes {
     bytes
 }
 
-/// See the file's head. At most three quarters of the slots are used.
+/// At most three quarters of the slots are used.
 #[derive(Debug, Default)]
 pub(super) struct CachedEntries {
     /// These three have the same length: 0 or a power of two.

@@ -10,7 +10,6 @@ use gridkv_engine::posts::BoardOpening;
 /// Further calls share a mark, which stands for all keys.
 const MOST_MARKS: usize = 256;
 
-/// See the file's head.
 #[derive(Debug, Default)]
 pub(super) struct ThreadPosts {
     pub(super) lane: Option<usize>,

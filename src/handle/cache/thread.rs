@@ -158,7 +158,7 @@ pub(crate) enum CacheLookup<T> {
     Miss(CallWishes),
 }
 
-/// See the file's head. It has its own copy of all that a hit needs, so that a hit follows few pointers.
+/// It has its own copy of all that a hit needs, so that a hit follows few pointers.
 #[derive(Debug)]
 pub(super) struct ThreadCache {
     /// Keeps another node from getting the same address.

@@ -36,7 +36,6 @@ pub trait MapSource {
     fn think(&mut self, now: Millis) -> bool;
 }
 
-/// See the file's head.
 #[derive(Debug)]
 pub struct Authority {
     map: Arc<Map>,

@@ -64,7 +64,6 @@ fn end_of(frame: &JournalFrame) -> u64 {
     frame.position + FRAME_HEAD as u64 + u64::from(frame.len)
 }
 
-/// See the file's head.
 #[derive(Clone, Debug, Default)]
 pub struct CoreFiles {
     snapshot: FrameFile,

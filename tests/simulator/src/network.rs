@@ -25,7 +25,6 @@ pub struct NetworkStats {
     pub mended: u64,
 }
 
-/// See the file's head.
 #[derive(Debug)]
 pub struct Network {
     random: Random,

@@ -33,7 +33,6 @@ pub struct CachedRead {
     pub state: CachedState,
 }
 
-/// See the file's head.
 #[derive(Debug)]
 pub struct ThreadCaches {
     /// What the core shares with them.

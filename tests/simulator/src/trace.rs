@@ -6,7 +6,6 @@ use std::fmt::Write;
 /// Width of a node's column.
 const COLUMN: usize = 22;
 
-/// See the file's head.
 #[derive(Debug, Default)]
 pub struct Trace {
     hash: u64,

@@ -22,7 +22,6 @@ const WIDTH: usize = 200;
 /// What all its keys match.
 pub(super) const PATTERN: &str = "ballast:*";
 
-/// See the file's head.
 #[derive(Debug, Default)]
 pub(super) struct Ballast {
     /// The number of the next element, and of the next key to remove.

@@ -82,7 +82,6 @@ pub(super) struct IdleCost {
     pub(super) memory_bytes: f64,
 }
 
-/// See the file's head.
 pub(crate) struct CountedNodes<'a> {
     nodes: NodeProcesses,
     data: &'a DataArgs,

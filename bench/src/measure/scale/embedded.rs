@@ -67,7 +67,7 @@ impl ScalingCurve {
         Some(self.at(cores)? / (cores as f64 * self.at(1)?))
     }
 
-    /// Nanoseconds of core time that a hop adds; see the file's head.
+    /// Nanoseconds of core time that a hop adds.
     fn per_hop(&self, cores: usize) -> Option<f64> {
         let n = cores as f64;
         (cores > 1).then_some(())?;

@@ -48,7 +48,6 @@ pub(super) struct EmulatedRound {
     pub(super) elapsed: Duration,
 }
 
-/// See the file's head.
 pub(super) struct EmulatedNode {
     db: GridKv,
     /// The CPU of the emulation.

@@ -33,7 +33,7 @@ fn read_token(path: &str) -> Result<String, Refusal> {
     token.map(|it| it.trim().to_owned()).map_err(|error| Refusal::new(format!("{path} cannot be read: {error}")))
 }
 
-/// See the file's head. Files are read anew each time, because their keys and tokens are replaced.
+/// Files are read anew each time, because their keys and tokens are replaced.
 pub(super) fn fetch(settings: &AwsSettings, agent: &Agent) -> Result<Credentials, Refusal> {
     let (profile, variable) = (settings.profile()?, |name| settings.variable(name));
     let setting = |name: &str| profile.get(name).map(|it| &**it);

@@ -29,7 +29,7 @@ pub(super) struct ListedObject {
     pub(super) written: Option<SystemTime>,
 }
 
-/// See the file's head. Each error names the object, and no secret.
+/// Each error names the object, and no secret.
 pub(super) trait BackupPlace: Send + Sync {
     /// The path or address of an object, for people.
     fn shown(&self, name: &str) -> String;

@@ -72,7 +72,7 @@ struct OutlinedGroup {
     pending: usize,
 }
 
-/// See the file's head. It is stored on the target.
+/// It is stored on the target.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct StreamOutline {
     schemas: Vec<Vec<u8>>,

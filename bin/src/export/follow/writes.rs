@@ -84,7 +84,6 @@ pub(super) fn continued<'a>(changes: &'a [FedChange<'_>]) -> Vec<&'a DatabaseKey
     keys.into_iter().filter_map(|(key, is_continued)| is_continued.then_some(key)).collect()
 }
 
-/// See the file's head.
 pub(super) struct TargetWrites<'a> {
     ledger: &'a mut ExportLedger,
     terms: &'a WriteTerms,

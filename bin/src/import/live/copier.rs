@@ -44,7 +44,6 @@ impl WantedKey {
     }
 }
 
-/// See the file's head.
 #[derive(Default)]
 pub(super) struct KeyCopier {
     pub(super) ownership: KeyOwnership,

@@ -6,7 +6,7 @@ use gridkv_engine::Millis;
 use gridkv_engine::collection::CollectionKind;
 use gridkv_engine::rdb::WholeValue;
 
-/// See the file's head. Only fingerprints of one hasher can be compared.
+/// Only fingerprints of one hasher can be compared.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct ValueFingerprint {
     /// The sum of the hashes of the type, and of all elements that do not expire by themselves.

@@ -4,7 +4,7 @@ use gridkv_engine::hash::SLOTS;
 
 use crate::server::ServerReply;
 
-/// See the file's head. A server without cluster mode has all slots.
+/// A server without cluster mode has all slots.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct SlotLayout {
     /// The addresses of the primaries, in the order of their first slots.

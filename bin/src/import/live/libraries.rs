@@ -13,7 +13,6 @@ use crate::server::{ServerFault, ServerLibraries};
 
 const KEPT: &str = "function libraries that another client has written on the node";
 
-/// See the file's head.
 #[derive(Default)]
 pub(super) struct ImportedLibraries {
     /// What the import has left on the target.

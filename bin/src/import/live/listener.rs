@@ -101,7 +101,6 @@ impl HeardEvents {
     }
 }
 
-/// See the file's head.
 #[derive(Default)]
 pub(super) struct EventListener {
     heard: Arc<(Mutex<HeardEvents>, Condvar)>,

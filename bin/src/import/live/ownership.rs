@@ -58,7 +58,7 @@ pub(super) struct ImportTally {
     pub(super) missing: u64,
 }
 
-/// See the file's head. Each note has the number of the last walk in which its key was read from the source.
+/// Each note has the number of the last walk in which its key was read from the source.
 #[derive(Default)]
 pub(super) struct KeyOwnership {
     hashers: [RandomState; 2],

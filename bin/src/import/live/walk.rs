@@ -10,7 +10,7 @@ use super::source::ImportSource;
 use super::target::ImportTarget;
 use crate::server::{DatabaseKey, ServerFault};
 
-/// See the file's head. Its cursor holds only for the connections with which it began.
+/// Its cursor holds only for the connections with which it began.
 pub(super) struct KeyWalk {
     /// The databases that are left, the next one last. Each has the number of its primary, or `None` for the target.
     places: Vec<(Option<usize>, u32)>,

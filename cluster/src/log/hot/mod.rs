@@ -116,7 +116,6 @@ impl HotShard {
     }
 }
 
-/// See the file's head.
 #[derive(Clone, Debug, Default)]
 pub(super) struct HotKeyCache {
     /// By number, the shards that have entries, wanted keys, or a refresh under way.

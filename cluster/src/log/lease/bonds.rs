@@ -18,7 +18,7 @@ struct LeaseBond {
     until: Millis,
 }
 
-/// See the file's head. There is one for each peer at most.
+/// There is one for each peer at most.
 #[derive(Clone, Debug, Default)]
 pub(in crate::log) struct LeaseBonds {
     all: Vec<LeaseBond>,

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use gridkv_engine::Millis;
 use gridkv_engine::hash::{ShardCount, ShardId};
 
-/// See the file's head. A clone shares the times, which are those of the lease clock.
+/// A clone shares the times, which are those of the lease clock.
 #[derive(Clone, Debug)]
 pub struct LeaseEnds {
     /// By shard; 0 without a lease. Only the core writes them.

@@ -47,7 +47,6 @@ impl ShardLease {
     }
 }
 
-/// See the file's head.
 #[derive(Clone, Debug, Default)]
 pub(in crate::log) struct HeldLeases {
     /// The node's setting, and whether the cluster's version allows it, too.

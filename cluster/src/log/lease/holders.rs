@@ -6,7 +6,6 @@ use gridkv_engine::Millis;
 
 use crate::ids::NodeNo;
 
-/// See the file's head.
 #[derive(Clone, Debug, Default)]
 pub(in crate::log) struct LeaseHolders {
     /// Each with the time until which commits wait for it.

@@ -29,7 +29,6 @@ const ORDER_MS: Millis = 1000;
 /// For how long the notes on waiting readers are kept back for a successor that gives no echo.
 const SUCCESSOR_MS: Millis = 1000;
 
-/// See the file's head.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ClosingStage {
     Committing,

@@ -9,7 +9,6 @@ use crate::buffer::{ArgumentMemory, ArgumentNeed, KeptTables, LONG, reserve};
 use crate::hash::ShardId;
 use crate::store::{ResultRoom, Store};
 
-/// See the file's head.
 #[derive(Debug)]
 pub(super) struct ArgumentsAhead {
     clock: AheadClock,

@@ -82,7 +82,6 @@ impl AheadClock {
     }
 }
 
-/// See the file's head.
 #[derive(Default)]
 pub(super) struct WorkAhead {
     arguments: Option<arguments::ArgumentsAhead>,

@@ -24,7 +24,6 @@ const CROWD: u64 = 32;
 /// Samples between two counts of that average.
 const COUNTED_EVERY: u32 = 64;
 
-/// See the file's head.
 #[derive(Debug, Default)]
 pub(super) struct EvictionHorizon {
     /// `None` before the first sample. The time of the search, if that has found nothing.

@@ -90,7 +90,7 @@ pub(super) struct BudgetCounts {
     pub(super) refused_by_disk: u64,
 }
 
-/// The room of one store, in memory and on disk; see the file's head.
+/// The room of one store, in memory and on disk.
 #[derive(Debug)]
 pub struct MemoryBudget {
     /// Bytes in use at which local writes are refused: `max_memory` minus what other parts of the process use

@@ -64,7 +64,7 @@ pub(super) struct StringCopy {
     pub(super) bytes: Arc<Vec<u8>>,
 }
 
-/// The entries of one core; see the file's head.
+/// The entries of one core.
 pub struct StoredEntries {
     backend: BackendDispatch,
     clock: Clock,

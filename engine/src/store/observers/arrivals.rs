@@ -60,7 +60,6 @@ pub(crate) enum LentArrival {
     Kept(StreamArrival, usize),
 }
 
-/// See the file's head.
 #[derive(Debug, Default)]
 pub(crate) struct StreamArrivals {
     /// The streams that have readers, each with the lowest ID that those have read. The newer generation is first.

@@ -23,7 +23,7 @@ use events::NotedEvents;
 pub use awaited::KeyListener;
 pub use events::{EventMark, TakenEvents};
 
-/// The observers of one store's keys; see the file's head.
+/// The observers of one store's keys.
 #[derive(Default)]
 pub struct KeyObservers {
     /// Counts changes for the read caches of other threads, if there are any.

@@ -150,7 +150,7 @@ fn empty(bytes: &mut Vec<u8>) {
     }
 }
 
-/// The uncommitted changes of a store, its attempts and its backlog; see the file's head.
+/// The uncommitted changes of a store, its attempts and its backlog.
 #[derive(Debug)]
 pub struct ChangeRecorder {
     keyspace: Keyspace,

@@ -24,7 +24,7 @@ const WORN_OUT: CommandFailure = CommandFailure::Text(
 /// So many entries for the index of an object are quick to move.
 const MANY_NAMES: usize = 1 << 15;
 
-/// See the file's head. Its edits are whole only after [`JsonEditor::finish`].
+/// Its edits are whole only after [`JsonEditor::finish`].
 #[derive(Debug)]
 pub(super) struct JsonEditor<'a> {
     draft: &'a mut CollectionDraft,

@@ -50,7 +50,6 @@ const TOO_MUCH_CHANGE: CommandFailure = CommandFailure::Text(
 );
 const TOO_LONG_REPLY: CommandFailure = CommandFailure::Text("ERR the reply would exceed 1 GiB; ask for less at once");
 
-/// See the file's head.
 #[derive(Debug)]
 pub(super) struct JsonMeter {
     done: usize,

@@ -27,7 +27,7 @@ impl ValueFate<'_> {
     }
 }
 
-/// See the file's head. Call [`take`](ChildPass::take) and [`give`](ChildPass::give) in turn, with ascending places.
+/// Call [`take`](ChildPass::take) and [`give`](ChildPass::give) in turn, with ascending places.
 #[derive(Debug)]
 pub(super) struct ChildPass {
     kind: JsonKind,

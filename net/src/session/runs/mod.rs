@@ -88,7 +88,6 @@ struct RunMark {
     said: u32,
 }
 
-/// See the file's head.
 #[derive(Debug, Default)]
 pub(super) struct PipelineRun {
     /// Whether further commands may join it.

@@ -108,7 +108,6 @@ pub(super) fn guess_reply(store: &Store, request: &Request<'_>) -> usize {
     count.saturating_mul(store.longest_string())
 }
 
-/// See the file's head.
 pub(super) struct RunExecution<'a> {
     pub(super) runner: Runner<'a>,
     budget: &'a Arc<ClientBudget>,

@@ -141,7 +141,6 @@ struct DocumentVersion {
 
 const UNWRITTEN: DocumentVersion = DocumentVersion { state: None, time: 0..NEVER, request: 0 };
 
-/// See the file's head.
 #[derive(Clone, Debug)]
 pub(crate) struct DocumentHistory {
     versions: BTreeMap<DocumentKey, Vec<DocumentVersion>>,

@@ -19,7 +19,6 @@ const MARK: [u8; 8] = [252; 8];
 /// A step takes so few keys along that a group needs several.
 const MOVED_KEYS: usize = 3;
 
-/// See the file's head.
 #[derive(Debug, Default)]
 pub struct KnownLayouts {
     /// The newest one that the process of each node has seen.

@@ -85,7 +85,6 @@ pub struct PiecePlace {
     pub epoch: u64,
 }
 
-/// See the file's head.
 #[derive(Debug, Default)]
 pub struct ListCells {
     #[expect(missing_docs)]

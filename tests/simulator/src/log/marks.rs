@@ -72,7 +72,6 @@ pub(super) struct PublishedRenewal {
     pub(super) term: u64,
 }
 
-/// See the file's head.
 #[derive(Debug, Default)]
 pub struct ShardMarks {
     /// By shard: the mark, and a key that counts its renewals.

@@ -21,7 +21,6 @@ const ROOMS: [u64; 6] = [100 << 20, (4 << 20) + 3000, (4 << 20) - 1, (1 << 20) +
 /// What only a world with full nodes has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FullOptions {
-    /// See the file's head.
     pub is_calm: bool,
     /// The kind of the large collections that fill the memory, and the bytes of their elements.
     pub ballast: Option<(CollectionKind, usize)>,

@@ -47,7 +47,6 @@ pub enum Slowness {
     Work,
 }
 
-/// See the file's head.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NetworkOptions {
     /// The zone of each node.

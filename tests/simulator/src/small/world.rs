@@ -115,7 +115,6 @@ impl RequestRunner for Counter<'_> {
     }
 }
 
-/// See the file's head.
 pub(super) struct SmallWorld {
     map: Arc<Map>,
     shard: ShardId,

@@ -206,7 +206,6 @@ pub struct Stats {
     pub settled: u64,
 }
 
-/// See the file's head.
 #[derive(Debug)]
 pub struct World {
     options: Options,

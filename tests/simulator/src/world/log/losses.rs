@@ -61,7 +61,6 @@ struct AllowedLoss {
     term: u64,
 }
 
-/// See the file's head.
 #[derive(Debug, Default)]
 pub(super) struct CopyFlaws {
     /// By node and shard: each harm, and when the copy had caught up again.

@@ -31,7 +31,6 @@ use crate::options::DirectoryPart;
 use crate::plane::index_of;
 use crate::world::{AUTHORITY, World};
 
-/// See the file's head.
 #[derive(Debug, Default)]
 pub(super) struct DirectoryRewinds {
     /// The directories of each moment, oldest first.
