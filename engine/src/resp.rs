@@ -6,7 +6,7 @@
 //!
 //! # Contract
 //!
-//! - Any bytes may come. [`ReplyToken::take`] never allocates, and a stream's buffer grows only with bytes that arrive.
+//! - Any bytes may come. [`RespToken::take`] never allocates, and a stream's buffer grows only with bytes that arrive.
 //! - An aggregate is only its head. Its length is the sender's claim, so a caller bounds what it reserves, and how deep
 //!   it goes.
 //!
@@ -25,7 +25,7 @@ const SHOWN: usize = 80;
 
 /// A scalar, or the head of an aggregate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ReplyToken<'a> {
+pub enum RespToken<'a> {
     /// `OK`, or another word.
     Status(&'a [u8]),
     /// An error's text, which begins with its code.
@@ -38,7 +38,7 @@ pub enum ReplyToken<'a> {
     Verbatim(&'a [u8]),
     /// The null string or null array of RESP2.
     Nil,
-    /// The null of RESP3. Scripts tell it from [`ReplyToken::Nil`].
+    /// The null of RESP3. Scripts tell it from [`RespToken::Nil`].
     Null,
     /// True or false.
     Boolean(bool),
@@ -71,23 +71,23 @@ pub enum NoToken {
 
 /// What the first line of a token says.
 enum TokenLine<'a> {
-    Whole(ReplyToken<'a>),
+    Whole(RespToken<'a>),
     /// A string of this type and length follows.
     String(u8, usize),
 }
 
-impl<'a> ReplyToken<'a> {
+impl<'a> RespToken<'a> {
     /// Takes the first token from the bytes.
     ///
     /// # Errors
     /// They do not begin with a whole one.
     #[inline(always)]
-    pub fn take(from: &mut &'a [u8]) -> Result<ReplyToken<'a>, NoToken> {
+    pub fn take(from: &mut &'a [u8]) -> Result<RespToken<'a>, NoToken> {
         let (line, rest) = first_line(from)?;
         let (token, rest) = match line {
             TokenLine::Whole(token) => (token, rest),
             TokenLine::String(kind, len) => match rest.split_at_checked(len) {
-                Some((string, [b'\r', b'\n', rest @ ..])) => (ReplyToken::of_string(kind, string), rest),
+                Some((string, [b'\r', b'\n', rest @ ..])) => (RespToken::of_string(kind, string), rest),
                 Some((_, [_, _, ..])) => return Err(NoToken::Malformed),
                 _ if kind == b'!' => return Err(NoToken::Incomplete),
                 _ => return Err(NoToken::ValueLacks(len + 2 - rest.len())),
@@ -98,17 +98,17 @@ impl<'a> ReplyToken<'a> {
     }
 
     /// The tokens of the bytes, as far as they are whole.
-    pub fn all(mut bytes: &'a [u8]) -> impl Iterator<Item = ReplyToken<'a>> {
-        std::iter::from_fn(move || ReplyToken::take(&mut bytes).ok())
+    pub fn all(mut bytes: &'a [u8]) -> impl Iterator<Item = RespToken<'a>> {
+        std::iter::from_fn(move || RespToken::take(&mut bytes).ok())
     }
 
-    /// Waits for the next token of a stream, and reads no byte behind it. After a [`ReplyToken::Bulk`], `buffer` is
+    /// Waits for the next token of a stream, and reads no byte behind it. After a [`RespToken::Bulk`], `buffer` is
     /// exactly the value, so the caller may keep it without a copy.
     ///
     /// # Errors
     /// The stream's own, `UnexpectedEof` if it ends, and `InvalidData` if it is not RESP or has a string of more than
     /// `longest` bytes.
-    pub fn read(from: &mut impl BufRead, buffer: &'a mut Vec<u8>, longest: usize) -> io::Result<ReplyToken<'a>> {
+    pub fn read(from: &mut impl BufRead, buffer: &'a mut Vec<u8>, longest: usize) -> io::Result<RespToken<'a>> {
         let closed = || io::Error::new(ErrorKind::UnexpectedEof, "the connection was closed");
         buffer.clear();
         from.take(LONGEST_REPLY_LINE as u64 + 1).read_until(b'\n', buffer)?;
@@ -119,7 +119,7 @@ impl<'a> ReplyToken<'a> {
                 return Err(io::Error::new(ErrorKind::InvalidData, problem));
             }
             Err(NoToken::Incomplete) => return Err(closed()),
-            _ => return ReplyToken::take(&mut &buffer[..]).map_err(|_| no_reply(buffer)),
+            _ => return RespToken::take(&mut &buffer[..]).map_err(|_| no_reply(buffer)),
         };
         buffer.clear();
         buffer.reserve(RESERVED.min(len + 2));
@@ -130,26 +130,26 @@ impl<'a> ReplyToken<'a> {
             return Err(no_reply(&buffer[len..]));
         }
         buffer.truncate(len);
-        Ok(ReplyToken::of_string(kind, buffer))
+        Ok(RespToken::of_string(kind, buffer))
     }
 
     /// How many replies belong to this token and follow it.
     #[inline]
     pub fn elements(self) -> usize {
         match self {
-            ReplyToken::Array(len) | ReplyToken::Set(len) | ReplyToken::Push(len) => len,
-            ReplyToken::Map(pairs) => pairs.saturating_mul(2),
-            ReplyToken::Attributes(pairs) => pairs.saturating_mul(2).saturating_add(1),
+            RespToken::Array(len) | RespToken::Set(len) | RespToken::Push(len) => len,
+            RespToken::Map(pairs) => pairs.saturating_mul(2),
+            RespToken::Attributes(pairs) => pairs.saturating_mul(2).saturating_add(1),
             _ => 0,
         }
     }
 
     #[inline(always)]
-    fn of_string(kind: u8, string: &'a [u8]) -> ReplyToken<'a> {
+    fn of_string(kind: u8, string: &'a [u8]) -> RespToken<'a> {
         match kind {
-            b'$' => ReplyToken::Bulk(string),
-            b'=' => ReplyToken::Verbatim(string),
-            _ => ReplyToken::Error(string),
+            b'$' => RespToken::Bulk(string),
+            b'=' => RespToken::Verbatim(string),
+            _ => RespToken::Error(string),
         }
     }
 }
@@ -170,20 +170,20 @@ fn first_line(bytes: &[u8]) -> Result<(TokenLine<'_>, &[u8]), NoToken> {
     let len =
         || parse_i64(text).and_then(|len| usize::try_from(isize::try_from(len).ok()?).ok()).ok_or(NoToken::Malformed);
     let token = match (kind, text) {
-        (b'$' | b'*', b"-1") => ReplyToken::Nil,
+        (b'$' | b'*', b"-1") => RespToken::Nil,
         (b'$' | b'=' | b'!', _) => return Ok((TokenLine::String(*kind, len()?), rest)),
-        (b':', _) => ReplyToken::Integer(parse_i64(text).ok_or(NoToken::Malformed)?),
-        (b'+', _) => ReplyToken::Status(text),
-        (b'-', _) => ReplyToken::Error(text),
-        (b'*', _) => ReplyToken::Array(len()?),
-        (b'_', []) => ReplyToken::Null,
-        (b'#', [letter @ (b't' | b'f')]) => ReplyToken::Boolean(*letter == b't'),
-        (b',', _) => ReplyToken::Double(text),
-        (b'(', _) => ReplyToken::BigNumber(text),
-        (b'~', _) => ReplyToken::Set(len()?),
-        (b'>', _) => ReplyToken::Push(len()?),
-        (b'%', _) => ReplyToken::Map(len()?),
-        (b'|', _) => ReplyToken::Attributes(len()?),
+        (b':', _) => RespToken::Integer(parse_i64(text).ok_or(NoToken::Malformed)?),
+        (b'+', _) => RespToken::Status(text),
+        (b'-', _) => RespToken::Error(text),
+        (b'*', _) => RespToken::Array(len()?),
+        (b'_', []) => RespToken::Null,
+        (b'#', [letter @ (b't' | b'f')]) => RespToken::Boolean(*letter == b't'),
+        (b',', _) => RespToken::Double(text),
+        (b'(', _) => RespToken::BigNumber(text),
+        (b'~', _) => RespToken::Set(len()?),
+        (b'>', _) => RespToken::Push(len()?),
+        (b'%', _) => RespToken::Map(len()?),
+        (b'|', _) => RespToken::Attributes(len()?),
         _ => return Err(NoToken::Malformed),
     };
     Ok((TokenLine::Whole(token), rest))
@@ -202,10 +202,10 @@ fn no_reply(bytes: &[u8]) -> io::Error {
 mod tests {
     use proptest::prelude::*;
 
-    use super::ReplyToken::*;
+    use super::RespToken::*;
     use super::*;
 
-    const TOKENS: [(&[u8], ReplyToken<'static>); 18] = [
+    const TOKENS: [(&[u8], RespToken<'static>); 18] = [
         (b"+OK\r\n", Status(b"OK")),
         (b"-ERR no\r\n", Error(b"ERR no")),
         (b"!4\r\nE\r\nR\r\n", Error(b"E\r\nR")),
@@ -231,11 +231,11 @@ mod tests {
         for (bytes, token) in TOKENS {
             let all = [bytes, b"next"].concat();
             let (mut slice, mut stream) = (&all[..], &all[..]);
-            assert_eq!(ReplyToken::take(&mut slice), Ok(token));
-            assert_eq!(ReplyToken::read(&mut stream, &mut Vec::new(), 5).unwrap(), token);
+            assert_eq!(RespToken::take(&mut slice), Ok(token));
+            assert_eq!(RespToken::read(&mut stream, &mut Vec::new(), 5).unwrap(), token);
             assert_eq!([slice, stream], [b"next"; 2]);
         }
-        assert_eq!([Array(3), Map(3), Attributes(3), Nil].map(ReplyToken::elements), [3, 6, 7, 0]);
+        assert_eq!([Array(3), Map(3), Attributes(3), Nil].map(RespToken::elements), [3, 6, 7, 0]);
     }
 
     #[test]
@@ -244,8 +244,8 @@ mod tests {
             let mut begin = &bytes[..cut];
             let is_in_value = b"$=".contains(&bytes[0]) && begin.contains(&b'\n');
             let why = if is_in_value { NoToken::ValueLacks(bytes.len() - cut) } else { NoToken::Incomplete };
-            assert_eq!((ReplyToken::take(&mut begin), begin.len()), (Err(why), cut));
-            assert_eq!(ReplyToken::read(&mut begin, &mut Vec::new(), 5).unwrap_err().kind(), ErrorKind::UnexpectedEof);
+            assert_eq!((RespToken::take(&mut begin), begin.len()), (Err(why), cut));
+            assert_eq!(RespToken::read(&mut begin, &mut Vec::new(), 5).unwrap_err().kind(), ErrorKind::UnexpectedEof);
         }
     }
 
@@ -255,8 +255,8 @@ mod tests {
         let wrong =
             "HTTP/1.1 400\r\n \r\n +OK\n $x\r\n $-2\r\n $1\r\nab\r\n :1.5\r\n %-1\r\n #x\r\n *9223372036854775808\r\n";
         for bytes in wrong.split_inclusive("\n ").map(|it| it.trim_end_matches(' ')).chain([&*endless]) {
-            assert_eq!(ReplyToken::take(&mut bytes.as_bytes()), Err(NoToken::Malformed), "{bytes:?}");
-            let error = ReplyToken::read(&mut bytes.as_bytes(), &mut Vec::new(), 5).unwrap_err();
+            assert_eq!(RespToken::take(&mut bytes.as_bytes()), Err(NoToken::Malformed), "{bytes:?}");
+            let error = RespToken::read(&mut bytes.as_bytes(), &mut Vec::new(), 5).unwrap_err();
             assert_eq!(error.kind(), ErrorKind::InvalidData, "{bytes:?}");
         }
     }
@@ -264,7 +264,7 @@ mod tests {
     #[test]
     fn a_claimed_length_reserves_little_and_a_limit_refuses_it() {
         let (claim, mut buffer) = (&b"$9223372036854775807\r\nab"[..], Vec::new());
-        let mut kind = |longest| ReplyToken::read(&mut { claim }, &mut buffer, longest).unwrap_err().kind();
+        let mut kind = |longest| RespToken::read(&mut { claim }, &mut buffer, longest).unwrap_err().kind();
         assert_eq!([kind(usize::MAX), kind(1 << 30)], [ErrorKind::UnexpectedEof, ErrorKind::InvalidData]);
         assert!(buffer.capacity() <= 2 * RESERVED);
     }
@@ -279,10 +279,10 @@ mod tests {
         #[test]
         fn bytes_and_streams_give_the_same_tokens(bytes in "([-+:$*!=_#%]?[-012t]{0,2}(\r\n|\r\n|\n)?){0,6}") {
             let (mut stream, mut buffer) = (bytes.as_bytes(), Vec::new());
-            for token in ReplyToken::all(bytes.as_bytes()) {
-                prop_assert_eq!(ReplyToken::read(&mut stream, &mut buffer, usize::MAX).ok(), Some(token));
+            for token in RespToken::all(bytes.as_bytes()) {
+                prop_assert_eq!(RespToken::read(&mut stream, &mut buffer, usize::MAX).ok(), Some(token));
             }
-            prop_assert!(ReplyToken::read(&mut stream, &mut buffer, usize::MAX).is_err());
+            prop_assert!(RespToken::read(&mut stream, &mut buffer, usize::MAX).is_err());
         }
     }
 }

@@ -7,7 +7,7 @@ use std::panic::AssertUnwindSafe;
 use futures_lite::FutureExt;
 use gridkv_engine::command;
 use gridkv_engine::hlc::Version;
-use gridkv_engine::resp::ReplyToken;
+use gridkv_engine::resp::RespToken;
 use gridkv_net::frame::ReplyStatus;
 use gridkv_net::request::packed::version_bytes;
 use gridkv_net::request::{RemoteAnswer, Request};
@@ -71,8 +71,8 @@ impl Detour {
         match results.map_or(Err(WorkHalt::refused(PANIC_REPLY)), |mut all| all.swap_remove(0).0) {
             Ok(result) if self.is_encoded => {
                 // The replies of a command's parts are merged by this number.
-                let first = ReplyToken::take(&mut &result.reply[..]);
-                let aux = if let Ok(ReplyToken::Integer(number)) = first { number } else { 0 };
+                let first = RespToken::take(&mut &result.reply[..]);
+                let aux = if let Ok(RespToken::Integer(number)) = first { number } else { 0 };
                 DetourReply { bytes: result.reply, ..DetourReply::new(ReplyStatus::Encoded, aux, b"") }
             }
             Ok(result) => DetourReply::scalar(&result.reply),
@@ -95,11 +95,11 @@ impl DetourReply {
 
     /// From one value in RESP2.
     fn scalar(mut reply: &[u8]) -> DetourReply {
-        match ReplyToken::take(&mut reply) {
-            Ok(ReplyToken::Status(_)) => DetourReply::new(ReplyStatus::Done, 0, b""),
-            Ok(ReplyToken::Error(text)) => DetourReply::new(ReplyStatus::Error, 0, text),
-            Ok(ReplyToken::Integer(number)) => DetourReply::new(ReplyStatus::Integer, number, b""),
-            Ok(ReplyToken::Bulk(value)) => DetourReply::new(ReplyStatus::Value, 0, value),
+        match RespToken::take(&mut reply) {
+            Ok(RespToken::Status(_)) => DetourReply::new(ReplyStatus::Done, 0, b""),
+            Ok(RespToken::Error(text)) => DetourReply::new(ReplyStatus::Error, 0, text),
+            Ok(RespToken::Integer(number)) => DetourReply::new(ReplyStatus::Integer, number, b""),
+            Ok(RespToken::Bulk(value)) => DetourReply::new(ReplyStatus::Value, 0, value),
             _ => DetourReply::new(ReplyStatus::Nil, 0, b""),
         }
     }

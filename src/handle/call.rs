@@ -14,7 +14,7 @@ use gridkv_engine::command::{self, CommandId, CommandRefusal, Flags, Property, S
 use gridkv_engine::database::Database;
 use gridkv_engine::hash::KeyHash;
 use gridkv_engine::reply::LongReply;
-use gridkv_engine::resp::ReplyToken;
+use gridkv_engine::resp::RespToken;
 use gridkv_net::frame::{Batch, FrameHead, ReplyStatus};
 use gridkv_net::mesh::CoreId;
 use gridkv_net::request::{
@@ -101,13 +101,13 @@ impl CommandReply {
 /// Takes a reply from `rest`, which is a part of `bytes`; `None` if it is cut short. An error inside a list becomes the
 /// error of the whole list.
 pub(super) fn next(bytes: &Bytes, rest: &mut &[u8]) -> Option<Result<CommandReply, Error>> {
-    Some(Ok(match ReplyToken::take(rest).ok()? {
-        ReplyToken::Status(word) => CommandReply::Status(String::from_utf8_lossy(word).into_owned()),
-        ReplyToken::Error(text) => return Some(Err(Error::from_reply(text))),
-        ReplyToken::Integer(number) => CommandReply::Integer(number),
-        ReplyToken::Nil => CommandReply::Nil,
-        ReplyToken::Bulk(value) => CommandReply::Value(bytes.slice_ref(value)),
-        ReplyToken::Array(len) => {
+    Some(Ok(match RespToken::take(rest).ok()? {
+        RespToken::Status(word) => CommandReply::Status(String::from_utf8_lossy(word).into_owned()),
+        RespToken::Error(text) => return Some(Err(Error::from_reply(text))),
+        RespToken::Integer(number) => CommandReply::Integer(number),
+        RespToken::Nil => CommandReply::Nil,
+        RespToken::Bulk(value) => CommandReply::Value(bytes.slice_ref(value)),
+        RespToken::Array(len) => {
             let replies = (0..len).map(|_| next(bytes, rest)).collect::<Option<Vec<_>>>()?;
             return Some(replies.into_iter().collect::<Result<_, _>>().map(CommandReply::List));
         }

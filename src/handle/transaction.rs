@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use gridkv_engine::command::{AtomicRole, CommandId};
 use gridkv_engine::database::Database;
-use gridkv_engine::resp::ReplyToken;
+use gridkv_engine::resp::RespToken;
 use gridkv_net::errors::{ErrorCode, why_discarded};
 use gridkv_net::request::packed::{Packer, QueuedCommand, Watched, WatchedState};
 use gridkv_net::request::{Request, TransactionPlan};
@@ -200,10 +200,10 @@ fn queued(db: &GridKv, words: Vec<Vec<u8>>) -> Result<QueuedCommand, Error> {
 
 pub(super) fn read_exec(reply: &Bytes) -> Result<Vec<Result<CommandReply, Error>>, Error> {
     let mut rest = &reply[..];
-    let text = match ReplyToken::take(&mut rest) {
-        Ok(ReplyToken::Nil) => return Err(Error::Conflict),
-        Ok(ReplyToken::Array(_)) => return Ok(std::iter::from_fn(|| call::next(reply, &mut rest)).collect()),
-        Ok(ReplyToken::Error(text)) => text,
+    let text = match RespToken::take(&mut rest) {
+        Ok(RespToken::Nil) => return Err(Error::Conflict),
+        Ok(RespToken::Array(_)) => return Ok(std::iter::from_fn(|| call::next(reply, &mut rest)).collect()),
+        Ok(RespToken::Error(text)) => text,
         // An error that is not encoded.
         _ => reply.trim_ascii_end(),
     };

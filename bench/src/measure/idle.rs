@@ -18,7 +18,7 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
-use gridkv_engine::resp::{NoToken, ReplyToken};
+use gridkv_engine::resp::{NoToken, RespToken};
 use serde::Serialize;
 
 use crate::figures::failure::RunFailure;
@@ -124,7 +124,7 @@ impl BlockingClient {
         let mut len = 0;
         let mut exchange = || {
             self.stream.write_all(request)?;
-            while let Err(NoToken::Incomplete | NoToken::ValueLacks(_)) = ReplyToken::take(&mut &answer[..len]) {
+            while let Err(NoToken::Incomplete | NoToken::ValueLacks(_)) = RespToken::take(&mut &answer[..len]) {
                 match self.stream.read(&mut answer[len..]) {
                     Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
                     Ok(more) => len += more,
@@ -136,8 +136,8 @@ impl BlockingClient {
             Ok(())
         };
         exchange().map_err(RunFailure::io(format!("asking {}", self.addr)))?;
-        match ReplyToken::take(&mut &answer[..len]) {
-            Ok(ReplyToken::Error(_)) | Err(_) => {
+        match RespToken::take(&mut &answer[..len]) {
+            Ok(RespToken::Error(_)) | Err(_) => {
                 Err(RunFailure::Refused { addr: self.addr, reply: String::from_utf8_lossy(&answer[..len]).into() })
             }
             Ok(_) => Ok(len),

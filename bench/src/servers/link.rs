@@ -4,7 +4,7 @@ use std::io::{self, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-use gridkv_engine::resp::ReplyToken;
+use gridkv_engine::resp::RespToken;
 
 use crate::servers::replies::{ReplyReader, ServerProtocol, ServerReply};
 
@@ -70,9 +70,9 @@ impl ServerLink {
     /// Sends a command that replies with an array, and returns the number of its elements. Closes the connection.
     pub(crate) fn count(mut self, words: &[&[u8]]) -> io::Result<u64> {
         self.send(words)?;
-        match ReplyToken::read(&mut BufReader::new(self.stream), &mut Vec::new(), 0)? {
-            ReplyToken::Array(count) => Ok(count as u64),
-            ReplyToken::Error(text) => Err(io::Error::other(String::from_utf8_lossy(text))),
+        match RespToken::read(&mut BufReader::new(self.stream), &mut Vec::new(), 0)? {
+            RespToken::Array(count) => Ok(count as u64),
+            RespToken::Error(text) => Err(io::Error::other(String::from_utf8_lossy(text))),
             _ => Err(io::Error::other("the reply is no array")),
         }
     }

@@ -4,7 +4,7 @@ use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
-use gridkv_engine::resp::ReplyToken;
+use gridkv_engine::resp::RespToken;
 
 /// The longest value in a reply.
 const LONGEST_VALUE: usize = 512 << 20;
@@ -106,23 +106,23 @@ fn read_reply(
     let (mut missing, mut strings, mut in_array) = (1u64, 0, false);
     while missing > 0 {
         missing -= 1;
-        match ReplyToken::read(from, scratch, LONGEST_VALUE)? {
-            ReplyToken::Status(_) if !in_array => return Ok(ReplyOutline::Status),
-            ReplyToken::Error(text) if !in_array => {
+        match RespToken::read(from, scratch, LONGEST_VALUE)? {
+            RespToken::Status(_) if !in_array => return Ok(ReplyOutline::Status),
+            RespToken::Error(text) if !in_array => {
                 return Ok(ReplyOutline::Error(String::from_utf8_lossy(text).into_owned()));
             }
-            ReplyToken::Integer(number) if !in_array => return Ok(ReplyOutline::Number(number)),
-            ReplyToken::Integer(number) => {
+            RespToken::Integer(number) if !in_array => return Ok(ReplyOutline::Number(number)),
+            RespToken::Integer(number) => {
                 on_string(itoa::Buffer::new().format(number).as_bytes());
                 strings += 1;
             }
-            ReplyToken::Status(string) | ReplyToken::Bulk(string) => {
+            RespToken::Status(string) | RespToken::Bulk(string) => {
                 on_string(string);
                 strings += 1;
             }
-            ReplyToken::Nil => {}
-            ReplyToken::Array(len) => (missing, in_array) = (missing.saturating_add(len as u64), true),
-            ReplyToken::Error(text) => {
+            RespToken::Nil => {}
+            RespToken::Array(len) => (missing, in_array) = (missing.saturating_add(len as u64), true),
+            RespToken::Error(text) => {
                 return Err(io::Error::other(format!("an error in a reply: {}", text.escape_ascii())));
             }
             _ => return Err(io::Error::other("a reply is RESP3")),

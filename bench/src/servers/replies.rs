@@ -12,7 +12,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use gridkv_engine::command::number::parse_i64;
-use gridkv_engine::resp::{LONGEST_REPLY_LINE, NoToken, ReplyToken};
+use gridkv_engine::resp::{LONGEST_REPLY_LINE, NoToken, RespToken};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ServerProtocol {
@@ -187,7 +187,7 @@ fn malformed(text: &[u8]) -> MalformedReply {
 #[inline]
 fn resp_front(bytes: &[u8]) -> Result<ReplyFront<'_>, MalformedReply> {
     let mut rest = bytes;
-    let token = match ReplyToken::take(&mut rest) {
+    let token = match RespToken::take(&mut rest) {
         Ok(token) => token,
         Err(NoToken::Incomplete) => return Ok(ReplyFront::Incomplete),
         Err(NoToken::ValueLacks(missing)) => return Ok(ReplyFront::ValueLacks(missing)),
@@ -195,12 +195,12 @@ fn resp_front(bytes: &[u8]) -> Result<ReplyFront<'_>, MalformedReply> {
     };
     let len = bytes.len() - rest.len();
     let reply = match token {
-        ReplyToken::Bulk(body) | ReplyToken::Verbatim(body) => ServerReply::Bulk(body),
-        ReplyToken::Status(_) => ServerReply::Simple,
-        ReplyToken::Error(text) => ServerReply::Error(text),
-        ReplyToken::Integer(number) => ServerReply::Integer(number),
-        ReplyToken::Nil | ReplyToken::Null => ServerReply::Nil,
-        ReplyToken::Double(_) | ReplyToken::Boolean(_) | ReplyToken::BigNumber(_) => ServerReply::Scalar,
+        RespToken::Bulk(body) | RespToken::Verbatim(body) => ServerReply::Bulk(body),
+        RespToken::Status(_) => ServerReply::Simple,
+        RespToken::Error(text) => ServerReply::Error(text),
+        RespToken::Integer(number) => ServerReply::Integer(number),
+        RespToken::Nil | RespToken::Null => ServerReply::Nil,
+        RespToken::Double(_) | RespToken::Boolean(_) | RespToken::BigNumber(_) => ServerReply::Scalar,
         aggregate => return Ok(ReplyFront::Opens(len, aggregate.elements() as u64)),
     };
     Ok(ReplyFront::Whole(reply, len))

@@ -4,7 +4,7 @@ use std::fmt;
 use std::io::{self, BufRead, ErrorKind};
 use std::str::FromStr;
 
-use gridkv_engine::resp::ReplyToken;
+use gridkv_engine::resp::RespToken;
 
 const DEEPEST: usize = 16;
 /// Bytes of a key that a message shows.
@@ -54,13 +54,13 @@ impl ServerReply {
 
     fn read_nested(from: &mut impl BufRead, buffer: &mut Vec<u8>, depth: usize) -> io::Result<ServerReply> {
         // The dump of a collection has no limit.
-        Ok(match ReplyToken::read(from, buffer, usize::MAX)? {
-            ReplyToken::Status(word) => Self::Text(word.to_vec()),
-            ReplyToken::Error(text) => Self::Error(String::from_utf8_lossy(text).into_owned()),
-            ReplyToken::Integer(number) => Self::Number(number),
-            ReplyToken::Nil => Self::Null,
-            ReplyToken::Bulk(_) => Self::Text(std::mem::take(buffer)),
-            ReplyToken::Array(len) if depth < DEEPEST => {
+        Ok(match RespToken::read(from, buffer, usize::MAX)? {
+            RespToken::Status(word) => Self::Text(word.to_vec()),
+            RespToken::Error(text) => Self::Error(String::from_utf8_lossy(text).into_owned()),
+            RespToken::Integer(number) => Self::Number(number),
+            RespToken::Nil => Self::Null,
+            RespToken::Bulk(_) => Self::Text(std::mem::take(buffer)),
+            RespToken::Array(len) if depth < DEEPEST => {
                 Self::Array((0..len).map(|_| Self::read_nested(from, buffer, depth + 1)).collect::<Result<_, _>>()?)
             }
             _ => return Err(io::Error::new(ErrorKind::InvalidData, "its reply is RESP3, or is nested too deeply")),
@@ -153,7 +153,7 @@ impl ServerCommand {
 
     /// Whether it has this name.
     pub(crate) fn is(&self, name: &str) -> bool {
-        ReplyToken::all(&self.bytes).nth(1) == Some(ReplyToken::Bulk(name.as_bytes()))
+        RespToken::all(&self.bytes).nth(1) == Some(RespToken::Bulk(name.as_bytes()))
     }
 
     #[cfg(test)]

@@ -5,7 +5,7 @@
 use std::ffi::CStr;
 
 use bstr::ByteSlice;
-use gridkv_engine::resp::ReplyToken;
+use gridkv_engine::resp::RespToken;
 use mlua::{Error, Result};
 
 use crate::binding::{LuaCall, LuaItem};
@@ -28,30 +28,30 @@ struct ReplyToLua<'a> {
 impl ReplyToLua<'_> {
     fn value(&mut self, call: &mut LuaCall, depth: usize) -> Result<()> {
         call.state().budget.spend(1)?;
-        match ReplyToken::take(&mut self.rest).ok().filter(|_| depth <= MOST_REPLY_DEPTH).ok_or_else(unreadable)? {
-            ReplyToken::Integer(number) => call.push(LuaItem::Number(number as f64))?,
-            ReplyToken::Nil => call.push(LuaItem::Boolean(false))?,
-            ReplyToken::Bulk(value) => call.push(LuaItem::String(value))?,
-            ReplyToken::Array(count) => self.array(call, count, depth)?,
-            ReplyToken::Null => call.push(LuaItem::Nil)?,
-            ReplyToken::Boolean(is_so) => call.push(LuaItem::Boolean(is_so))?,
-            ReplyToken::Status(word) => call.push_tagged(c"ok", LuaItem::String(word))?,
-            ReplyToken::Error(text) => call.push_tagged(c"err", LuaItem::String(text))?,
-            ReplyToken::Double(digits) => {
+        match RespToken::take(&mut self.rest).ok().filter(|_| depth <= MOST_REPLY_DEPTH).ok_or_else(unreadable)? {
+            RespToken::Integer(number) => call.push(LuaItem::Number(number as f64))?,
+            RespToken::Nil => call.push(LuaItem::Boolean(false))?,
+            RespToken::Bulk(value) => call.push(LuaItem::String(value))?,
+            RespToken::Array(count) => self.array(call, count, depth)?,
+            RespToken::Null => call.push(LuaItem::Nil)?,
+            RespToken::Boolean(is_so) => call.push(LuaItem::Boolean(is_so))?,
+            RespToken::Status(word) => call.push_tagged(c"ok", LuaItem::String(word))?,
+            RespToken::Error(text) => call.push_tagged(c"err", LuaItem::String(text))?,
+            RespToken::Double(digits) => {
                 let number = digits.to_str().ok().and_then(|text| text.parse().ok());
                 call.push_tagged(c"double", LuaItem::Number(number.ok_or_else(unreadable)?))?;
             }
-            ReplyToken::BigNumber(digits) => call.push_tagged(c"big_number", LuaItem::String(digits))?,
-            ReplyToken::Verbatim(text) => push_verbatim(call, text)?,
-            ReplyToken::Map(count) => self.keyed(call, c"map", count, depth)?,
-            ReplyToken::Set(count) => self.keyed(call, c"set", count, depth)?,
+            RespToken::BigNumber(digits) => call.push_tagged(c"big_number", LuaItem::String(digits))?,
+            RespToken::Verbatim(text) => push_verbatim(call, text)?,
+            RespToken::Map(count) => self.keyed(call, c"map", count, depth)?,
+            RespToken::Set(count) => self.keyed(call, c"set", count, depth)?,
             // Scripts do not see attributes.
-            ReplyToken::Attributes(count) => {
+            RespToken::Attributes(count) => {
                 self.keyed(call, c"map", count, depth)?;
                 call.truncate(call.len() - 1);
                 self.value(call, depth + 1)?;
             }
-            ReplyToken::Push(_) => return Err(unreadable()),
+            RespToken::Push(_) => return Err(unreadable()),
         }
         Ok(())
     }

@@ -19,7 +19,7 @@ use std::io::{self, BufRead, BufReader, BufWriter, ErrorKind, Read, Write};
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 use std::thread::{self, JoinHandle};
 
-use gridkv_engine::resp::ReplyToken;
+use gridkv_engine::resp::RespToken;
 
 pub use libraries::{LibraryChange, LibraryCodes, shown_library};
 pub use load::{LoadCounts, RdbLoad, random_seed};
@@ -173,13 +173,13 @@ pub enum FeedPart {
 /// The connection has ended, or this is not RESP2.
 pub fn read_part(from: &mut impl BufRead) -> io::Result<FeedPart> {
     let mut buffer = Vec::new();
-    Ok(FeedPart::Scalar(match ReplyToken::read(from, &mut buffer, LONGEST_VALUE)? {
-        ReplyToken::Array(count) => return Ok(FeedPart::List(count)),
-        ReplyToken::Status(_) => FeedReply::Done,
-        ReplyToken::Error(text) => FeedReply::Error(String::from_utf8_lossy(text).into_owned()),
-        ReplyToken::Integer(number) => FeedReply::Number(number),
-        ReplyToken::Nil => FeedReply::Value(None),
-        ReplyToken::Bulk(_) => FeedReply::Value(Some(buffer)),
+    Ok(FeedPart::Scalar(match RespToken::read(from, &mut buffer, LONGEST_VALUE)? {
+        RespToken::Array(count) => return Ok(FeedPart::List(count)),
+        RespToken::Status(_) => FeedReply::Done,
+        RespToken::Error(text) => FeedReply::Error(String::from_utf8_lossy(text).into_owned()),
+        RespToken::Integer(number) => FeedReply::Number(number),
+        RespToken::Nil => FeedReply::Value(None),
+        RespToken::Bulk(_) => FeedReply::Value(Some(buffer)),
         _ => return Err(unexpected("RESP3")),
     }))
 }

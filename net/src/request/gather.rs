@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use gridkv_engine::command::{Merge, Spec};
 use gridkv_engine::reply::Reply;
-use gridkv_engine::resp::ReplyToken;
+use gridkv_engine::resp::RespToken;
 
 use crate::errors::{ErrorCode, error_in};
 use crate::frame::ReplyStatus;
@@ -191,7 +191,7 @@ fn is_unknown(line: &[u8]) -> bool {
 /// The bytes behind the first token. None are if another node has sent something else.
 #[inline]
 fn behind_token(mut bytes: &[u8]) -> &[u8] {
-    if ReplyToken::take(&mut bytes).is_ok() { bytes } else { &[] }
+    if RespToken::take(&mut bytes).is_ok() { bytes } else { &[] }
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Finds certificates and private keys in a file: PEM in any encoding and with any text around it, or DER.
+//! Finds certificates and private keys in a file: PEM with any text around it, or DER.
 //!
 //! The TLS library's own reader skips a block whose first line is damaged or has a byte order mark, and its errors
 //! have no line. Here each block is read or refused; only lines that begin with `#` hide one.

@@ -6,15 +6,15 @@
 //!
 //! A wrong guess costs a needless lock, and changes no result. Not here: how many keys are guessed (`values`).
 
-use gridkv_engine::resp::ReplyToken;
+use gridkv_engine::resp::RespToken;
 
 /// Longer names and elements are not looked at.
 const LONGEST_NAME: usize = 256;
 
 /// The strings of a reply, also those of nested ones.
 pub(super) fn elements_of(reply: &[u8]) -> Vec<&[u8]> {
-    let string = |token| if let ReplyToken::Bulk(string) = token { Some(string) } else { None };
-    ReplyToken::all(reply).filter_map(string).collect()
+    let string = |token| if let RespToken::Bulk(string) = token { Some(string) } else { None };
+    RespToken::all(reply).filter_map(string).collect()
 }
 
 /// Where an element is a part of a name; the last such place. It is no part of a longer number.

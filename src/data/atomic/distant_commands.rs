@@ -11,7 +11,7 @@
 use gridkv_engine::command::blocking::BlockingCommand;
 use gridkv_engine::command::{self, Flags, Property, Spec};
 use gridkv_engine::reply::Reply;
-use gridkv_engine::resp::ReplyToken;
+use gridkv_engine::resp::RespToken;
 use gridkv_net::resp::{Protocol, Writer};
 
 use super::lent::LentRun;
@@ -141,13 +141,13 @@ impl<'h> WorkReach<'_, 'h> {
         };
         let (member, probe) = (args.get(3).copied().filter(|_| spec.group == "set"), run(length, args[2], None));
         let taken = if probe.starts_with(b"-") { probe } else { run(pop, args[1], member) };
-        let element = match ReplyToken::take(&mut &taken[..]) {
-            Ok(ReplyToken::Integer(1)) => member,
-            Ok(ReplyToken::Bulk(item)) => Some(item),
+        let element = match RespToken::take(&mut &taken[..]) {
+            Ok(RespToken::Integer(1)) => member,
+            Ok(RespToken::Bulk(item)) => Some(item),
             _ => None,
         };
         if let Some(element) = element
-            && let Ok(ReplyToken::Error(text)) = ReplyToken::take(&mut &run(push, args[2], Some(element))[..])
+            && let Ok(RespToken::Error(text)) = RespToken::take(&mut &run(push, args[2], Some(element))[..])
         {
             return Err(WorkHalt::refused(String::from_utf8_lossy(text)));
         }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use gridkv_engine::reply::Reply;
-use gridkv_engine::resp::{ReplyToken, is_null};
+use gridkv_engine::resp::{RespToken, is_null};
 use gridkv_net::budget::{ClientBudget, FREE_BYTES, Reservation};
 use gridkv_net::errors::{ErrorCode, error_in};
 use gridkv_net::resp::{Protocol, Writer};
@@ -19,7 +19,7 @@ pub(crate) struct AttemptReply {
 
 /// The number of streams in a reply, and their bytes.
 fn streams_of(mut bytes: &[u8]) -> Option<(usize, &[u8])> {
-    let (ReplyToken::Array(count) | ReplyToken::Map(count)) = ReplyToken::take(&mut bytes).ok()? else { return None };
+    let (RespToken::Array(count) | RespToken::Map(count)) = RespToken::take(&mut bytes).ok()? else { return None };
     Some((count, bytes))
 }
 
@@ -61,7 +61,7 @@ impl AttemptReply {
     }
 
     pub(crate) fn is_zero(&self) -> bool {
-        ReplyToken::take(&mut &self.bytes[..]) == Ok(ReplyToken::Integer(0))
+        RespToken::take(&mut &self.bytes[..]) == Ok(RespToken::Integer(0))
     }
 
     pub(crate) fn is_null(&self) -> bool {
@@ -83,8 +83,8 @@ impl AttemptReply {
 
     /// Its strings and scores, whatever arrays they are in.
     pub(crate) fn strings(&self) -> impl Iterator<Item = &[u8]> {
-        ReplyToken::all(&self.bytes).filter_map(|token| match token {
-            ReplyToken::Double(string) | ReplyToken::Bulk(string) => Some(string),
+        RespToken::all(&self.bytes).filter_map(|token| match token {
+            RespToken::Double(string) | RespToken::Bulk(string) => Some(string),
             _ => None,
         })
     }
