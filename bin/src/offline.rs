@@ -1,7 +1,7 @@
 //! `gridkv-node check`, `salvage`, `restore` and `convert-keys`: orders about data on disk that no node uses at the
 //! moment.
 
-mod old_keys;
+mod migrations;
 pub(crate) mod parts;
 
 use std::path::{Path, PathBuf};
@@ -12,7 +12,7 @@ use gridkv_engine::Millis;
 use gridkv_engine::backend::{FILE_BACKEND, TIERED_BACKEND};
 use gridkv_engine::disk::{self, BackupSummary, DiskError, FUNCTIONS_FILE, FileState, INCOMPLETE_FILE, USERS_FILE};
 
-use self::old_keys::KeyDecision;
+use self::migrations::convert_keys::{self, KeyDecision};
 use self::parts::BackupParts;
 use crate::flag::flag;
 use crate::refusal::Refusal;
@@ -37,7 +37,7 @@ pub(crate) enum DirectoryOrder {
     Salvage(PathBuf, PathBuf, bool),
     /// Make a directory of a backup, with the changes until a moment.
     Restore(PathBuf, PathBuf, Option<SystemTime>),
-    /// Show or decide what becomes of the first release's keys that begin with `0xFF`.
+    /// Show or decide what becomes of the keys in doubt that begin with `0xFF`.
     ConvertKeys(PathBuf, KeyDecision),
 }
 
@@ -67,7 +67,7 @@ pub(crate) fn commands() -> [Command; 4] {
                     .value_parser(parse_time)
                     .help("Restore to this point in time; in UTC, such as '2026-12-24 18:00:00'"),
             ),
-        old_keys::command().arg(path("DIR", "The --dir of the node")),
+        convert_keys::command().arg(path("DIR", "The --dir of the node")),
     ]
 }
 
@@ -81,7 +81,7 @@ pub(crate) fn order(name: &str, matches: &ArgMatches) -> Option<DirectoryOrder> 
             let until = matches.get_one::<SystemTime>("until").copied();
             Some(DirectoryOrder::Restore(path("BACKUP"), path("DIR"), until))
         }
-        old_keys::NAME => Some(DirectoryOrder::ConvertKeys(path("DIR"), KeyDecision::of(matches))),
+        convert_keys::NAME => Some(DirectoryOrder::ConvertKeys(path("DIR"), KeyDecision::of(matches))),
         _ => None,
     }
 }
@@ -142,7 +142,7 @@ pub(crate) fn run(order: &DirectoryOrder) -> Result<String, Refusal> {
                 backup.display()
             )))
         }
-        DirectoryOrder::ConvertKeys(dir, decision) => old_keys::run(dir, *decision),
+        DirectoryOrder::ConvertKeys(dir, decision) => convert_keys::run(dir, *decision),
         DirectoryOrder::Salvage(dir, new, beyond) => {
             let from = data_of(dir);
             // An application that embeds a node has no folder in its directory.

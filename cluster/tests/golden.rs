@@ -24,7 +24,7 @@ use gridkv_cluster::register::RegisterMessage;
 use gridkv_engine::cold::ColdPlace;
 use gridkv_engine::hash::ShardId;
 use gridkv_engine::hlc::{Hlc, Version};
-use gridkv_engine::journal::{JournalChange, OF_COLLECTION};
+use gridkv_engine::journal::JournalChange;
 use gridkv_engine::record::Meta;
 use recorded::{assert_each_variant, assert_recorded};
 use samples::section;
@@ -266,7 +266,7 @@ fn changes_have_their_recorded_bytes() {
         Change::Put { key, value: b"", meta: Meta { tombstone: true, ..meta } },
         Change::Meta { key, meta: Meta { expires_at: 7, ..meta } },
         Change::Patch { key, at: 8, bytes: b"part", meta },
-        Change::Patch { key, at: OF_COLLECTION, bytes: b"edits", meta },
+        Change::Edits { key, bytes: b"edits", meta },
         Change::Cold { key, len: 9, meta, place: ColdPlace::from_bits(10) },
         Change::Remove { key },
         Change::Clear { shard: ShardId(11) },
@@ -278,6 +278,7 @@ fn changes_have_their_recorded_bytes() {
         Change::Put { .. },
         Change::Meta { .. },
         Change::Patch { .. },
+        Change::Edits { .. },
         Change::Cold { .. },
         Change::Remove { .. },
         Change::Clear { .. },

@@ -30,15 +30,12 @@
 //!
 //! Not here: files ([`crate::disk`]), and the choice of changes (the store).
 
-use std::cell::Cell;
-use std::rc::Rc;
-
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::buffer::{ReadyMemory, reserve_long};
 use crate::coding::{take_array, take_u16, take_u32, take_u64};
 use crate::cold::{ColdPlace, ColdShape};
-use crate::database::is_further;
+use crate::facts::{DataFact, SharedFacts};
 use crate::hash::ShardId;
 use crate::hlc::{Hlc, Version};
 use crate::journal_waits::JournalWaits;
@@ -61,9 +58,7 @@ const TOMBSTONE: u8 = 2;
 /// The kind of a note.
 const NOTE: u8 = 10;
 const EDITS: u8 = 11;
-/// A `Patch` at this offset, which no string has, is a `CollectionChange`. The released enum can gain no variant.
-pub const OF_COLLECTION: u32 = u32::MAX;
-/// Its bytes before the edits. The first is the kind.
+/// The bytes of a `CollectionChange` before its edits. The first is the kind.
 pub(crate) const CHANGE_HEAD: usize = 11;
 
 /// One record.
@@ -92,6 +87,15 @@ pub enum JournalChange<'a> {
         /// Offset in the value.
         at: u32,
         /// The new bytes.
+        bytes: &'a [u8],
+        /// The new metadata.
+        meta: Meta,
+    },
+    /// The collection under the key is edited. [`CollectionChange`](crate::collection::CollectionChange) reads it.
+    Edits {
+        /// Its key.
+        key: &'a [u8],
+        /// The kind, the version that the edits build on, and the edits.
         bytes: &'a [u8],
         /// The new metadata.
         meta: Meta,
@@ -153,7 +157,7 @@ impl<'a> JournalChange<'a> {
                 described(to, 2, key, 0, meta);
                 to.extend_from_slice(key);
             }
-            JournalChange::Patch { key, at: OF_COLLECTION, bytes, meta } => {
+            JournalChange::Edits { key, bytes, meta } => {
                 described(to, EDITS, key, bytes.len(), meta);
                 to.extend_from_slice(key);
                 return bytes;
@@ -333,10 +337,9 @@ impl<'a> Changes<'a> {
                     _ if meta.tombstone => return Err(MalformedChange("it buries an entry and keeps its value")),
                     2 => JournalChange::Meta { key, meta },
                     EDITS if len >= CHANGE_HEAD && CollectionKind::from_number(bytes[0]).is_some() => {
-                        JournalChange::Patch { key, at: OF_COLLECTION, bytes, meta }
+                        JournalChange::Edits { key, bytes, meta }
                     }
                     EDITS => return Err(MalformedChange("its type is unknown")),
-                    _ if at == OF_COLLECTION => return Err(MalformedChange("it begins behind any value")),
                     _ => JournalChange::Patch { key, at, bytes, meta },
                 }
             }
@@ -440,62 +443,8 @@ pub struct Journal {
     records: Vec<u8>,
     pub(crate) ready: ReadyMemory,
     spill: Option<Spill>,
-    pub(crate) features: UsedFeatures,
+    pub(crate) facts: SharedFacts,
     waits: JournalWaits,
-}
-
-/// Records that format 1 of a [data directory](crate::disk) lacks. The number is what they add to the format.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum FormatFeature {
-    Notes = 1,
-    Collections = 2,
-    Rules = 4,
-    JointChanges = 8,
-    ChangedRules = 16,
-    OwnGroups = 32,
-    FlushMarks = 64,
-    JointMembers = 128,
-    BatchParts = 256,
-    FurtherDatabases = 512,
-    FurtherKinds = 1024,
-}
-
-/// The features that a journal has had. The log on disk shares them, and raises its format by them.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct UsedFeatures(Rc<Cell<u16>>);
-
-impl UsedFeatures {
-    #[inline]
-    pub(crate) fn add(&self, feature: FormatFeature) {
-        self.0.update(|bits| bits | feature as u16);
-    }
-
-    /// Adds those that a collection needs, by the number of its kind.
-    #[inline]
-    pub(crate) fn add_kind(&self, number: u8) {
-        self.0.update(|bits| bits | CollectionKind::format_bits(number));
-    }
-
-    /// Those that its collections have needed.
-    pub(crate) fn of_collections(&self) -> Vec<FormatFeature> {
-        let needs = CollectionKind::EVERY.iter().map(|kind| kind.description().format);
-        let mut used = Vec::from_iter(needs.filter(|feature| self.has(*feature)));
-        used.dedup_by_key(|feature| *feature as u16);
-        used
-    }
-
-    pub(crate) fn has(&self, feature: FormatFeature) -> bool {
-        self.0.get() & feature as u16 != 0
-    }
-
-    /// Calls `each` with those that are not among the `known` bits, and adds them there.
-    #[inline]
-    pub(crate) fn each_new(&self, known: &mut u16, each: impl FnMut(FormatFeature)) {
-        use FormatFeature::*;
-        let new = self.0.get() & !std::mem::replace(known, self.0.get());
-        let all = [Collections, ChangedRules, OwnGroups, FlushMarks, BatchParts, FurtherDatabases, FurtherKinds];
-        all.into_iter().filter(|feature| new & *feature as u16 != 0).for_each(each);
-    }
 }
 
 /// Receives collected records in the middle of a turn.
@@ -516,7 +465,7 @@ impl Journal {
 
     /// Stops collecting, and drops `spill`.
     pub fn stop(&mut self) {
-        *self = Journal { features: self.features.clone(), ..Journal::default() };
+        *self = Journal { facts: self.facts.clone(), ..Journal::default() };
     }
 
     /// Whether there are no records to take.
@@ -554,9 +503,6 @@ impl Journal {
     #[inline]
     pub fn note(&mut self, change: JournalChange<'_>) {
         if self.on {
-            if matches!(change, JournalChange::Put { key, .. } if is_further(key)) {
-                self.features.add(FormatFeature::FurtherDatabases);
-            }
             let before = self.records.len();
             let value = change.write_head(&mut self.records);
             self.ready.append(&mut self.records, value);
@@ -570,9 +516,7 @@ impl Journal {
     /// [`Journal::note`] for a `CollectionChange`.
     #[inline]
     pub(crate) fn note_edits(&mut self, change: JournalChange<'_>) {
-        if let JournalChange::Patch { bytes: [kind, ..], .. } = change {
-            self.features.add_kind(*kind);
-        }
+        self.facts.add(DataFact::Collections);
         self.note(change);
     }
 
@@ -582,13 +526,6 @@ impl Journal {
     pub fn follow_log(&mut self, follows: bool) {
         self.follows_log = follows;
         self.take_own_changes(false);
-    }
-
-    /// The next notes may tell of the parts of a cluster's batches.
-    #[inline]
-    #[doc(hidden)]
-    pub fn expect_parts(&self) {
-        self.features.add(FormatFeature::BatchParts);
     }
 
     /// Sets whether the backend's own changes are collected although the journal follows a log.

@@ -100,7 +100,8 @@ impl CollectionKind {
         matches!(self.shape(), ElementShape::Fields | ElementShape::Members | ElementShape::Scores)
     }
 
-    /// Whether a part of an element's value can be replaced. Released programs read streams, and know no such edit.
+    /// Whether a part of an element's value can be replaced. Readers of the feed get the edits of streams, and know
+    /// no such edit.
     #[inline]
     pub(crate) fn has_splices(self) -> bool {
         self.shape() == ElementShape::SortedFields && self != Self::Stream

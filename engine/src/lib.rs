@@ -19,6 +19,8 @@
 //! | [`record`] | the layout of an entry in memory |
 //! | `arena` | where that memory comes from, and how it is freed |
 //! | `table` | how entries are found, and how a table grows without a pause |
+//! | `facts` | what a start must know about a data directory before it reads the entries |
+//! | `lines`, `migrations` | how its small files are read; what earlier releases stored there |
 //! | [`journal`] | the format of recorded changes |
 //! | [`collection`] | the structure of hashes, lists, sets, sorted sets and streams, and their edits |
 //! | `stream` | which elements hold the entries and groups of a stream |
@@ -54,6 +56,7 @@ pub mod digest;
 pub mod disk;
 pub mod events;
 pub mod evict;
+mod facts;
 pub mod hash;
 pub mod hlc;
 pub mod hot;
@@ -68,6 +71,8 @@ pub mod json {
 mod kind;
 #[doc(hidden)]
 pub mod ledger;
+mod lines;
+mod migrations;
 #[doc(hidden)]
 pub mod posts;
 #[doc(hidden)]

@@ -198,7 +198,7 @@ mod tests {
             (PANIC_REPLY, ErrorCause::Panic),
             (TOO_MANY_STEPS, ErrorCause::TooMuchWork),
             (LCS_TOO_LONG, ErrorCause::TooMuchWork),
-            (&StoreError::wrong_type().to_string(), ErrorCause::TypeOfKey),
+            (&StoreError::WrongType.to_string(), ErrorCause::TypeOfKey),
             (NO_ROOM, ErrorCause::ClientMemory { is_held_by_others: false }),
             (&format!("{NO_ROOM} 1 byte, {HELD_BY_OTHERS}"), ErrorCause::ClientMemory { is_held_by_others: true }),
             (crate::session::BEHIND_OUTAGE, ErrorCause::Outage),

@@ -32,7 +32,6 @@ use std::collections::VecDeque;
 
 use gridkv_cluster::leaderless::cold::CLUSTER_TICKET;
 use gridkv_engine::Millis;
-use gridkv_engine::backend::BackendError;
 use gridkv_engine::buffer::LONG;
 use gridkv_engine::cold::AwaitedValues;
 use gridkv_engine::command::forecast::ValueEffect;
@@ -529,15 +528,13 @@ impl ValueNeed {
 /// Brings the values that a command needs into memory. Waits for the disk if nobody has asked for them before.
 ///
 /// # Errors
-/// [`StoreError::Backend`]: one of them cannot be read, or they are too large together.
+/// [`StoreError::Backend`]: one of them cannot be read. [`StoreError::TooMuchFromDisk`].
 pub(crate) fn bring_values(store: &mut Store, spec: &Spec, args: &[&[u8]]) -> Result<(), StoreError> {
     if spec.needs_values(args) {
         let mut needed = NeededValues::default();
         spec.keys(args).for_each(|at| _ = needed.add(store, store.locate(args[at]), args[at]));
         if !needed.fit(store) {
-            let why =
-                "the values that this command needs from disk exceed a quarter of maxmemory_clients: name fewer keys";
-            return Err(BackendError(why.into()).into());
+            return Err(StoreError::TooMuchFromDisk);
         }
         for at in spec.keys(args) {
             store.bring(store.locate(args[at]), args[at])?;

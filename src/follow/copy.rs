@@ -4,8 +4,7 @@
 //!   write and sync `incomplete` ─▶ remove the old data ─▶ copy ─▶ sync the logs ─▶ remove `incomplete`
 //! ```
 //!
-//! So wherever a process or the power fails, a directory without that file has a whole state. The file is no part of
-//! the stored format: releases that do not know it open the directory as any other.
+//! So wherever a process or the power fails, a directory without that file has a whole state.
 //!
 //! In a cluster of several nodes the map has the place of the file. The link changes a mark of its own, and waits until
 //! a task has published that. The mark of each node repeats the map.

@@ -140,7 +140,7 @@ async fn with_values(db: &GridKv, page: ScanPage) -> Result<ScanPage, Error> {
     let keys: Vec<Bytes> = page.pairs.into_iter().map(|(key, _)| key).collect();
     let values = db.get_many(&keys).await?;
     let mut pairs = VecDeque::with_capacity(keys.len());
-    let wrong_type = Error::from(StoreError::wrong_type()).to_string();
+    let wrong_type = Error::from(StoreError::WrongType).to_string();
     for (key, value) in keys.into_iter().zip(values.iter()) {
         match value {
             Err(error) if error.to_string() == wrong_type => {}

@@ -13,9 +13,10 @@ use crate::cluster::directory::{Directory, Opened};
 use crate::cluster::holdings::Holdings;
 use crate::config::together::require_rules;
 use crate::config::{ClusterConfig, SCRATCH_BACKEND};
+use crate::node::migrations::{directories, old_keys};
 use crate::node::platform::Patience;
 use crate::node::remembered::RememberedMode;
-use crate::node::{change_of_backend, old_keys, remembered};
+use crate::node::{change_of_backend, remembered};
 use crate::{Config, Error};
 
 /// What a node finds at its start.
@@ -77,13 +78,8 @@ impl NodeFiles {
         }
         let open = if is_scratch { DataDirectory::open_scratch } else { DataDirectory::open };
         let place = patience.wait_for(|| open(&data.dir, config.shards, config.seed, seed).map_err(Error::from))?;
-        if own.is_some() && !place.keyspace().by_slots {
-            return Err(Error::directory(
-                &data.dir,
-                "was made by an earlier version, with other shards than a cluster has",
-                "start with `--peer-listen none`; or with an empty --dir, and `gridkv-node import OLD_DIR` sends the data \
-                 there",
-            ));
+        if own.is_some() {
+            directories::require_slots(&place)?;
         }
         if own.as_ref().is_some_and(can_be_refilled) && !place.has_notes() && place.has_changes()? {
             return Err(Error::directory(

@@ -165,7 +165,7 @@ fn open_kept(
     let Restored { files, bytes, records, .. } = restored;
     let keys = store.stats().keys;
     tracing::info!(core, files, bytes, records, keys, took = ?began.elapsed(), "data was read from disk");
-    super::old_keys::warn_of_doubt(core, place, store)?;
+    crate::node::migrations::old_keys::warn_of_doubt(core, place, store)?;
     Ok((kept, recovery))
 }
 

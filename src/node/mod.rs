@@ -7,7 +7,7 @@ mod driver;
 mod files;
 pub(crate) mod keys;
 pub(crate) mod launch;
-mod old_keys;
+mod migrations;
 pub(crate) mod platform;
 mod probes;
 pub(crate) mod remembered;

@@ -2,10 +2,8 @@
 //!
 //! ```text
 //!   <dir>/server-mode    `auto` or `standalone`; empty until a new member has asked the others
-//!   <dir>/in-memory      empty; says that memory was chosen, and was not just the default of an earlier release
+//!   <dir>/in-memory      empty; says that somebody has chosen memory
 //! ```
-//!
-//! A directory with a map and without that file is of a release whose nodes all had the mode `auto` by default.
 //!
 //! Not here: the identity, the votes and the map (`cluster/directory.rs`), and the choice of the backend (the program).
 
@@ -17,6 +15,7 @@ use gridkv_cluster::map::{Map, Standing};
 use gridkv_engine::disk::{FileRole, replace_file};
 
 use crate::cluster::directory::map_in;
+use crate::node::migrations::directories::UNRECORDED_MODE;
 use crate::{Config, Error, ServerMode};
 
 const MODE_FILE: &str = "server-mode";
@@ -94,8 +93,8 @@ impl RememberedMode {
             (_, Some(_), _) => {
                 return Err(unusable(found.file.as_deref().unwrap_or(MODE_FILE.as_ref()), &"it is damaged"));
             }
-            (_, None, Some(map)) if has_several_nodes(map) => found.mode = ServerMode::Auto,
-            (_, None, Some(_)) => found.settle(ServerMode::Auto)?,
+            (_, None, Some(map)) if has_several_nodes(map) => found.mode = UNRECORDED_MODE,
+            (_, None, Some(_)) => found.settle(UNRECORDED_MODE)?,
             (_, None, None) => found.write("")?,
         }
         Ok(found)

@@ -88,19 +88,12 @@ fn a_user_of_the_first_16_databases_flushes_all_only_if_there_are_no_others() {
 }
 
 #[test]
-fn the_format_rises_with_the_first_key_and_a_node_with_fewer_databases_does_not_start() {
+fn a_node_with_fewer_databases_does_not_start() {
     let folder = Scratch::new("databases");
     let start = |count| Node::start(&["--backend", "file", "--dir", &folder.at("dir"), "--databases", count]);
-    let has_mark = || {
-        let layout = fs::read_to_string(folder.at("dir/data/layout")).unwrap();
-        layout.lines().find_map(|line| line.strip_prefix("format = ")?.parse::<u64>().ok()).unwrap() > 512
-    };
     let tool = |words: &[&str]| node_command(words).output().unwrap();
     let node = start("255");
-    fill(&node, &[0, 15]);
-    assert!(!has_mark());
-    fill(&node, &[16, 64, 254]);
-    assert!(has_mark());
+    fill(&node, &[0, 15, 16, 64, 254]);
     drop(node);
 
     let own = ["--listen", "127.0.0.1:0", "--http", "none", "--peer-listen", "none", "--backend", "file", "--dir"];

@@ -334,8 +334,17 @@ fn appearance(node: &Node) -> [bool; 2] {
     ["aof_enabled:1", "cluster_enabled:1"].map(|line| info.contains(line))
 }
 
-/// The nodes get this program, go back, and get it again. With the log, each node stops right after a change of the
-/// rules, while transactions over several shards run.
+/// The release names the format that it cannot read, and does not take it for damage.
+fn assert_data_is_refused(member: &Member, released: &Path) {
+    let data = member.dir.join("data");
+    let layout = fs::read(data.join("layout")).unwrap();
+    let mut node = begin(member, released);
+    assert!(!node.wait().success() && node.output().contains("reads only the formats"), "{}", node.output());
+    assert!(fs::read(data.join("layout")).unwrap() == layout && !data.join("damaged").exists());
+}
+
+/// The nodes get this program, go back, and get it again. On disk they go back without their data. With the log, each
+/// node stops right after a change of the rules, while transactions over several shards run.
 fn upgrade(members: &[Member]) {
     let (released, flags) = (released_program(), members[0].flags(&[]));
     let (has_log, is_on_disk) = (!flags.contains(&"leaderless"), flags.contains(&"file"));
@@ -368,6 +377,10 @@ fn upgrade(members: &[Member]) {
                 admin(&nodes[n], &["together", order, "db:1", "counter:", "--no-wait"]).unwrap();
             }
             stop(&mut nodes[n]);
+            if is_on_disk && program == released {
+                assert_data_is_refused(&members[n], program);
+                fs::remove_dir_all(members[n].dir.join("data")).unwrap();
+            }
             nodes[n] = start(&members[n], program);
             assert_nothing_lost(&nodes, &counters);
             assert_eq!((&nodes[n].status()["version"], appearance(&nodes[n])), (&version, looks), "step {step}");

@@ -41,6 +41,7 @@ YEAR_2100 = 4_102_444_800_000
 YEAR_9999 = 253_402_300_799_999
 # Maps keep their nodes' addresses, so the test listens on these again: below the ports that the kernel gives away.
 PEER_PORT = 17931
+FACTS = ["notes", "collections", "rules", "joint-changes", "changed-rules"]
 
 LIBRARY = "#!lua name=%s\nredis.register_function('%s', function(keys, words) return 'hello ' .. words[1] end)"
 
@@ -419,8 +420,12 @@ def write_indexes(node: Node) -> None:
     node.edit("HSET", b"item:2", "name", "hiking map", "tags", "paper", "price", 9)
 
 
-def format_of(directory: Path) -> int:
-    return int(re.findall(r"^format = (\d+)$", (directory / "data/layout").read_text(), re.MULTILINE)[0])
+def assert_format(directory: Path, number: int) -> None:
+    """Up to 2048 a format is one more than a set of bits. A later layout names the facts of the lowest five."""
+    layout = dict(re.findall(r"^(\w+) = ?(.*)$", (directory / "data/layout").read_text(), re.MULTILINE))
+    facts = {fact for bit, fact in enumerate(FACTS) if (number - 1) >> bit & 1}
+    has_it = set(layout["has"].split()) == facts if "has" in layout else layout["format"] == str(number)
+    assert has_it, f"{directory} has the layout {layout}"
 
 
 def record_default(release: Release, work: Path, name: str, flags: list[str]) -> None:
@@ -673,7 +678,7 @@ def record_format(release: Release, work: Path, number: int) -> None:
         backup = node.back_up(release) if number in (5, 11, 32, 64, 192) else None
         node.verify(release.databases)
         node.end(signal.SIGKILL)
-    assert format_of(directory) == number, f"{name} has the format {format_of(directory)}"
+    assert_format(directory, number)
     release.keep(name, {"kind": "node", **about}, {"dir": directory}, keys=keys)
     if backup:
         release.keep(f"{name}-backup", {"kind": "backup", **about}, {"dir": backup[0]}, keys=backup[1])
@@ -886,7 +891,7 @@ def fill_everything(release: Release, nodes: list[Node]) -> dict[str, Any]:
     rules = first.settled_rules()
     first.verify(255)
     kill_within_batch(release, nodes, 255)
-    assert format_of(first.directory) == 2048, f"the first node has the format {format_of(first.directory)}"
+    assert_format(first.directory, 2048)
     return {"functions": True, "indexes": True, "catalog": True, "rules": rules}
 
 

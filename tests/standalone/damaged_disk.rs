@@ -58,7 +58,7 @@ fn a_damaged_layout_or_list_of_shards_is_named_with_its_remedy() {
     node.wait();
     let flags = ["--backend", "file", "--dir", dir.path(), "--shards", "32", "--peer-listen", &peer];
     let flags = [&flags[..], &["--listen", "127.0.0.1:0", "--http", "none"]].concat();
-    for (name, from, to) in [("layout", "format = 2", "format = 1"), ("shards", "1111\n", "1101\n")] {
+    for (name, from, to) in [("layout", "has = notes", "has ="), ("shards", "1111\n", "1101\n")] {
         let path = dir.join("data").join(name);
         let whole = fs::read_to_string(&path).unwrap();
         fs::write(&path, whole.replace(from, to)).unwrap();

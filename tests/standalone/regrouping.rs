@@ -275,9 +275,6 @@ fn queues_whose_scripts_are_mixed_in_pipelines_each_get_a_group() {
     let before = state(client);
     assert!(before.0.len() == 8 && !before.1.contains(&Reply::Null), "{before:?}");
     drop(node);
-    // Earlier releases would look for the keys in the group of the database.
-    let layout = std::fs::read_to_string(dir.join("node/data/layout")).unwrap();
-    assert!(layout.lines().any(|line| line.strip_prefix("format = ").is_some_and(|it| it.parse::<u8>().unwrap() > 32)));
     assert_eq!(state(&mut start().connect()), before);
 }
 

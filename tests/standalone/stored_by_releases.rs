@@ -18,6 +18,9 @@ type Keys = BTreeMap<(u8, Vec<u8>), (Vec<u8>, i64)>;
 /// A part of the warning about keys in doubt.
 const WARNING: &str = "gridkv-node convert-keys";
 
+/// What a start writes into a layout.
+const PRESENT_FORMAT: &str = "\nformat = 2049\n";
+
 /// Its recordings have tests of their own where they take long.
 const LAST_RELEASE: &str = "864bf68e";
 
@@ -329,11 +332,14 @@ fn no_recording_is_gone() {
     assert!(fs::read_to_string(layout).unwrap().lines().any(|line| line == "format = 2048"));
     Recording::named("a99fcc0a/format-32-backup");
     Recording::named("34661fe2/format-64-backup");
+    Recording::named("0.2.0/all-facts-backup");
     for (name, format) in [
         ("0.1.1/own-groups", 57),
         ("0.1.2/flush-marks", 67),
         ("0.1.2/named-members", 137),
         ("0.1.2/further-databases", 513),
+        ("0.2.0/all-facts", 2049),
+        ("0.2.0/no-facts", 2049),
     ] {
         let layout = fs::read_to_string(Recording::named(name).path.join("dir/data/layout")).unwrap();
         assert!(layout.lines().any(|line| line == format!("format = {format}")), "{layout}");
@@ -379,7 +385,10 @@ fn assert_directories_open(is_wanted: fn(&str) -> bool) {
         for cores in [1, 2] {
             let copy = recording.copy();
             assert!(run(&["check", &copy.at("dir")]).contains("are in order"));
+            let layout = || fs::read_to_string(copy.at("dir/data/layout")).unwrap();
+            assert_eq!(layout(), fs::read_to_string(recording.path.join("dir/data/layout")).unwrap());
             assert_lasting(&recording, &copy.at("dir"), cores, recording.table("keys"));
+            assert!(layout().contains(PRESENT_FORMAT), "{}", layout());
         }
     }
 }

@@ -33,8 +33,10 @@ const MOST_ADVANCES: u64 = 4096;
 impl ShardCopy {
     /// Notes a record of the term's primary, if it is the next one that the journal lacks.
     pub(super) fn on_advance(&mut self, cx: &mut ShardContext<'_>, (index, bytes): (u64, &[u8])) {
-        let is_usual = |(record, len): &(LogRecord<'_>, usize)| *len == bytes.len() && record.kind.is_usual();
-        let Some((record, _)) = LogRecord::read(bytes).filter(is_usual) else { return };
+        let is_usual = |(record, len): (LogRecord<'_>, usize)| len == bytes.len() && record.kind.is_usual();
+        if !LogRecord::read(bytes).is_some_and(is_usual) {
+            return;
+        }
         let last = self.log.last();
         // Records of one term come from one primary, so a log that ends in this term is a prefix of the primary's.
         let end = if self.noted.term == last.term { self.noted.max(last) } else { last };
@@ -45,9 +47,6 @@ impl ShardCopy {
         }
         self.note_tail(cx);
         let Some(journal) = cx.store.entries_mut().journal() else { return };
-        if record.kind.is_part() {
-            journal.expect_parts();
-        }
         let mark = journal.note_ahead(cx.shard, &[&[TAIL, 0], &end.index.to_le_bytes(), bytes]);
         // Those of an earlier term may never have got their records. They must not hide this one.
         while self.advances.pop_back_if(|(stale, _)| *stale >= index).is_some() {}

@@ -45,14 +45,6 @@ pub(super) fn note(store: &mut Store, shard: ShardId, parts: &[&[u8]], changes: 
     }
 }
 
-/// Has the directory get the format for parts, if a log has had any.
-#[inline]
-fn expect_parts(store: &mut Store, log: &RecordLog) {
-    if !log.open_parts().is_empty() || log.origins.last_batch.era > 0 {
-        store.entries_mut().journal().into_iter().for_each(|journal| journal.expect_parts());
-    }
-}
-
 /// Notes these parts, and behind them the records after one index up to another.
 #[inline]
 fn note_records(store: &mut Store, shard: ShardId, parts: &[&[u8]], log: &RecordLog, (after, until): (u64, u64)) {
@@ -86,7 +78,6 @@ impl NoteWriter {
             sure.index,
             origins.len() as u64,
         ];
-        expect_parts(store, log);
         let (head, words) = ([STATE, flags | (copy.worth() as u8) << WORTH_SHIFT], words.map(u64::to_le_bytes));
         note_records(store, shard, &[&head, words.as_flattened(), &origins], log, (base.index, until));
     }
@@ -113,7 +104,6 @@ impl ShardCopy {
         if cx.core.disk.is_some() && self.sync.is_none() {
             let is_again = self.rests_on_tail(cx);
             let (head, changes) = (self.log.head_of(self.applied), self.log.record(self.applied).changes);
-            expect_parts(cx.store, &self.log);
             let ahead = self.applied.saturating_sub(self.log.commit()) as u32;
             let parts: [&[u8]; 3] = [&[RECORD, 0], &ahead.to_le_bytes(), head];
             match cx.store.entries_mut().journal() {
@@ -134,7 +124,6 @@ impl ShardCopy {
         let noted = self.noted;
         self.on_noted();
         let after = if self.log.has(noted) { noted.index.max(self.applied) } else { self.applied };
-        expect_parts(cx.store, &self.log);
         if !cx.core.planted.has(Bug::TailNotNoted) {
             note_records(cx.store, cx.shard, &[&[TAIL, 0], &after.to_le_bytes()], &self.log, (after, last.index));
         }

@@ -19,7 +19,6 @@
 use std::collections::VecDeque;
 
 use gridkv_engine::Millis;
-use gridkv_engine::backend::BackendError;
 use gridkv_engine::hash::KeyHash;
 use gridkv_engine::journal::Changes;
 use gridkv_engine::store::{PendingCollections, Store, StoreError, key_of};
@@ -268,7 +267,7 @@ impl IncomingTransfer {
         }
         let mut room = piece_bytes(cx) + std::mem::take(&mut self.fresh_bytes);
         if self.unapplied.len() > if self.stream == TransferState::Done { 0 } else { LONGEST_RECORD } {
-            return Err(BackendError("the pieces of a collection make no sense".into()).into());
+            return Err(StoreError::Misfit("the pieces of a collection make no sense"));
         }
         if self.stream != TransferState::Done {
             return Ok(self.stream);

@@ -3,7 +3,7 @@
 //! In Lua 5.1 a function with the parameter `...` has a local `arg`. It is a table of those arguments, with their
 //! number in `n`; but it is `nil` if the function also uses `...`. Only a function that names `arg` pays for it here.
 //!
-//! Unlike in Lua 5.1, it never hides an `arg` that the script has declared: the releases let scripts read that one.
+//! Unlike in Lua 5.1, it never hides an `arg` that the script has declared: stored scripts may read that one.
 //! So this file follows blocks and declarations, in one pass over the tokens. It checks no syntax.
 
 use std::collections::BTreeMap;

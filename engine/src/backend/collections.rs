@@ -18,6 +18,7 @@ use super::tiered::TierSize;
 use crate::collection::{
     Collection, CollectionKind, CollectionView, DroppedNodes, LeafView, Relocation, RelocationCursor,
 };
+use crate::facts::DataFact;
 use crate::hash::{KeyHash, ShardId};
 use crate::record::{Meta, Record};
 
@@ -236,7 +237,7 @@ impl InMemory {
         meta: Meta,
     ) -> Option<Meta> {
         self.on_collection_write();
-        self.journal.iter().for_each(|journal| journal.features.add_kind(collection.view().kind() as u8));
+        self.journal.iter().for_each(|journal| journal.facts.add(DataFact::Collections));
         let (at, shard) = (self.index(hash), self.keyspace.shard(hash));
         let InMemory { tables, large, arena, tier, keyspace, .. } = self;
         let (known, mut reference) = (tables[at].get_mut(hash, key), [0; 5]);

@@ -6,6 +6,7 @@
 use super::memory::{InMemory, place, walk};
 use crate::cold::{AwaitedValues, ColdError, ColdPlace, ColdShape, ColdValues, LEAST_COLD, LeavingValue};
 use crate::collection::{CollectionKind, CollectionView, LeafView};
+use crate::facts::DataFact;
 use crate::hash::{KeyHash, ShardId};
 use crate::record::{Entry, MAX_VALUE_LEN, Meta, Record};
 
@@ -268,7 +269,9 @@ impl InMemory {
 
     /// Adds an entry whose value is on disk. Replaces one with the same key.
     pub(crate) fn put_cold(&mut self, hash: KeyHash, key: &[u8], shape: ColdShape, meta: Meta, place: ColdPlace) {
-        self.journal.iter().zip(shape.kind).for_each(|(journal, kind)| journal.features.add_kind(kind as u8));
+        if let (Some(journal), Some(_)) = (&self.journal, shape.kind) {
+            journal.facts.add(DataFact::Collections);
+        }
         let record = Record::placed(&self.arena, key, Err(shape.len), meta, place).of_kind(shape.kind);
         let at = self.index(hash);
         if self.tables[at].get(hash, key).is_some() {

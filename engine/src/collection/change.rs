@@ -20,7 +20,7 @@ use super::{Collection, CollectionKind, Element};
 use crate::buffer::reserve_long;
 use crate::coding::{LONGEST_VARINT, push_varint, take_sized, take_varint, write_varint};
 use crate::hlc::{Hlc, Version};
-use crate::journal::{JournalChange, MalformedChange, OF_COLLECTION};
+use crate::journal::{JournalChange, MalformedChange};
 use crate::kind::ElementShape;
 use crate::record::Meta;
 
@@ -144,7 +144,7 @@ impl<'a> CollectionChange<'a> {
     /// `None` if the record is about something else.
     #[inline]
     pub fn of(change: &JournalChange<'a>) -> Option<CollectionChange<'a>> {
-        let JournalChange::Patch { key, at: OF_COLLECTION, bytes, meta } = *change else { return None };
+        let JournalChange::Edits { key, bytes, meta } = *change else { return None };
         let (&[kind, hlc @ .., low, high], edits) = bytes.split_first_chunk::<CHANGE_HEAD>()?;
         let base = Version { hlc: Hlc(u64::from_le_bytes(hlc)), node: u16::from_le_bytes([low, high]) };
         Some(CollectionChange { key, kind: CollectionKind::from_number(kind)?, base, meta, edits })
@@ -153,7 +153,7 @@ impl<'a> CollectionChange<'a> {
     /// The record of the bytes of a change.
     #[inline]
     pub(crate) fn record(key: &'a [u8], bytes: &'a [u8], meta: Meta) -> JournalChange<'a> {
-        JournalChange::Patch { key, at: OF_COLLECTION, bytes, meta }
+        JournalChange::Edits { key, bytes, meta }
     }
 }
 

@@ -22,7 +22,6 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use super::checksum::{read_checked, read_shards_file, write_checked};
-use super::format::FormatFeature;
 use super::names::{FileKind, Name, Newest, is_data_name};
 use super::space::free_bytes;
 use super::{
@@ -35,8 +34,8 @@ use crate::Millis;
 pub(super) const LIST: &str = "backup";
 /// The folder of all backups.
 const FOLDER: &str = "backups";
-/// The formats of a list: of a backup with strings only, and of one that may have collections.
-pub(super) const FORMATS: [u64; 2] = [1, 2];
+/// The format of a list. That of the data is in the backup's `layout`.
+pub(super) const FORMAT: u64 = 2;
 /// Longest name.
 const MAX_NAME: usize = 100;
 /// A copy must leave so much free, so that the node goes on taking writes.
@@ -236,16 +235,11 @@ impl DataDirectory {
         }
         copy_small_files(&self.dir, to)?;
         for name in [FUNCTIONS_FILE, USERS_FILE].into_iter().filter(|name| to.join(name).exists()) {
-            // Every release passes over a line with `=` that it does not know.
             list += &format!("{name} = 1\n");
         }
-        let text = self.layout_text()?;
-        write_whole(&to.join("layout"), &text)?;
-        use FormatFeature::{ChangedRules, Collections, FurtherDatabases, Rules};
-        let features = [Collections, Rules, ChangedRules, FurtherDatabases];
-        let format = FORMATS[usize::from(features.into_iter().any(|feature| feature.is_in(&text)))];
+        write_whole(&to.join("layout"), &self.layout_text()?)?;
         // Without its list the folder is no backup.
-        write_checked(&to.join(LIST), &format!("format = {format}\n{list}"))?;
+        write_checked(&to.join(LIST), &format!("format = {FORMAT}\n{list}"))?;
         Ok(summary)
     }
 }

@@ -4,9 +4,8 @@
 //!   format_checksum = 1 8c2f0d6b1a7e4c55      the number of this form, and the xxh3 of the other lines
 //! ```
 //!
-//! Earlier releases pass over the line. When they rewrite a layout they drop every line that begins with `format`, so
-//! they leave no stale checksum. They do keep it when they add the marks `old_keys_…`, which it therefore leaves out.
-//! A file without the line is read as it is.
+//! A file without the line is read as it is, so an operator can correct one. The sum leaves out the marks of
+//! migrations.
 //!
 //! Not here: what the other lines mean.
 
@@ -17,9 +16,9 @@ use std::path::Path;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{DiskError, SHARDS_FILE, write_whole};
+use crate::migrations;
 
 const LINE: &str = "format_checksum = 1 ";
-const UNCOVERED: &str = "old_keys_";
 
 fn other_lines(text: &str) -> impl Iterator<Item = &str> {
     text.split_inclusive('\n').filter(|line| !line.starts_with(LINE))
@@ -27,17 +26,13 @@ fn other_lines(text: &str) -> impl Iterator<Item = &str> {
 
 /// The end of the checksum's line.
 fn sum_of(text: &str) -> String {
-    let covered: String = other_lines(text).filter(|line| !line.starts_with(UNCOVERED)).collect();
+    let covered: String = other_lines(text).filter(|line| !migrations::is_mark(line)).collect();
     format!("{:016x}\n", xxh3_64(covered.as_bytes()))
 }
 
 /// The text with its checksum, in the place of any that it had.
 pub fn with_checksum(text: &str) -> String {
     format!("{LINE}{}{}", sum_of(text), other_lines(text).collect::<String>())
-}
-
-pub(super) fn has_checksum(text: &str) -> bool {
-    text.lines().any(|line| line.starts_with(LINE))
 }
 
 /// Whether the text is what was written, as far as that can be told.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use super::check::{FileState, check};
 use super::cold::cold_values;
 use super::read::{ReadingHooks, replay_with, shard_of};
-use super::{DataDirectory, DiskError, old_keys, reopen};
+use super::{DataDirectory, DiskError, migrations, reopen};
 use crate::backend::{Registry, TIERED_BACKEND};
 use crate::hlc::Hlc;
 use crate::store::{Store, StoreConfig};
@@ -64,7 +64,7 @@ pub(super) fn read_wanted(
             false => Ok(()),
         }
     })?;
-    old_keys::migrate_in(place, &mut store)?;
+    migrations::move_keys_in(place, &mut store)?;
     store.restored(Hlc::ZERO);
     store
         .finish_flushes(0)

@@ -25,6 +25,7 @@ use super::list::FileList;
 use super::names::{ColdName, Name, Newest};
 use super::space::{RESERVE_BYTES, free_bytes};
 use super::{DataDirectory, FileRole, LIST, cold_names, make_directory, replace_file, sync_directory};
+use crate::migrations;
 
 /// Its folder, in a data directory and in a backup.
 const FOLDER: &str = "history";
@@ -69,9 +70,9 @@ fn paths_in(folder: &Path) -> impl Iterator<Item = PathBuf> + use<> {
 impl FileHistory {
     /// The steps that earlier nodes have left in a directory.
     pub(super) fn found_in(dir: &Path) -> FileHistory {
-        // A version without a history may have given the number of a former cold file to a new one.
-        let (present, former) = (cold_names(dir).unwrap_or_default(), former_cold_files(dir));
-        let is_usable = !former.iter().any(|(old, _)| present.iter().any(|new| new.number == old.number));
+        let present = Vec::from_iter(cold_names(dir).unwrap_or_default().iter().map(|name| name.number));
+        let former = former_cold_files(dir).into_iter().map(|(name, _)| name.number);
+        let is_usable = !migrations::has_reused_cold_numbers(former, &present);
         let step = |folder: PathBuf| {
             let made = fs::metadata(folder.join(LIST)).and_then(|list| list.modified());
             let bytes = paths_in(&folder).flat_map(fs::metadata).map(|file| file.len()).sum();

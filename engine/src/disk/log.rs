@@ -15,7 +15,6 @@ use std::time::Duration;
 
 use super::backup::LogCut;
 use super::cold::{ColdFiles, has_cold_files};
-use super::format::FormatFeature;
 use super::joint::{JointChange, JointCut, JointParts};
 use super::names::{FileKind, Name};
 use super::read::{self, PlainRestore, Restored, StoreRecovery};
@@ -23,8 +22,9 @@ use super::space::{LogFile, LogSpace, is_full};
 use super::writers::{LogWriters, QueuedFrame, SyncState, Wake};
 use super::{DataDirectory, DiskError, FileRead, HEAD};
 use crate::cold::ColdError;
+use crate::facts::{DataFact, DataFacts, SharedFacts};
 use crate::hlc::Hlc;
-use crate::journal::{FRAME_HEAD, JournalChange, UsedFeatures};
+use crate::journal::{FRAME_HEAD, JournalChange};
 use crate::store::Store;
 
 /// Most bytes that wait for the log's thread, besides the last frame.
@@ -69,9 +69,9 @@ pub struct Log {
     /// The values that are not in memory, with the backend `tiered`.
     pub(super) cold: Option<Rc<RefCell<ColdFiles>>>,
     pub(super) stats: LogStats,
-    /// What the store's journal has had, and the bits of those features that the format allows.
-    features: UsedFeatures,
-    allowed: u16,
+    /// The facts that the store has made true, and those of them that were passed on to the layout.
+    facts: SharedFacts,
+    stored_facts: DataFacts,
 }
 
 /// The file that is appended to.
@@ -97,8 +97,8 @@ impl OpenLog {
 
 impl Log {
     /// Restores the store's shards from the directory into the store, which must be empty, and begins a new log
-    /// for them. From now on, append what the store changes. `wake` is called from another thread when more is
-    /// appended or synced, or when the log has failed.
+    /// for them. That gives the directory this program's format. From now on, append what the store changes. `wake` is
+    /// called from another thread when more is appended or synced, or when the log has failed.
     ///
     /// # Errors
     /// [`DiskError`]; the store must not be used then.
@@ -152,6 +152,7 @@ impl Log {
         let name = Name { start: place.start, number: 0, kind: FileKind::Log, first: owned.start, end: owned.end };
         let _turn = place.turn_to_start();
         let _loan = place.lend_for_start(cores);
+        place.store_format()?;
         let file = OpenLog::create(place, name)?;
         let stats = LogStats { since_snapshot: restored.log_bytes, ..LogStats::default() };
         let log = Log {
@@ -165,8 +166,8 @@ impl Log {
             latest: Hlc::ZERO,
             cold,
             stats,
-            features: store.entries_mut().journal().map(|journal| journal.features.clone()).unwrap_or_default(),
-            allowed: 0,
+            facts: store.entries_mut().journal().map(|journal| journal.facts.clone()).unwrap_or_default(),
+            stored_facts: DataFacts::default(),
         };
         log.look_for_room();
         log.wait_for_appends();
@@ -182,11 +183,11 @@ impl Log {
         }
     }
 
-    /// Gives the directory the format that allows notes, before any further frame is appended. The log fails if that
-    /// is not possible.
+    /// Has the layout say that the directory has notes, before any further frame is appended. The log fails if that is
+    /// not possible.
     #[doc(hidden)]
-    pub fn allow_notes(&self) {
-        self.writers.allow(FormatFeature::Notes);
+    pub fn announce_notes(&self) {
+        self.writers.store_fact(DataFact::Notes);
     }
 
     /// Takes the records, and has them appended as one frame. [`Log::appended`] tells when that is done.
@@ -212,7 +213,10 @@ impl Log {
 
     /// Passes a frame to the thread. Returns its length.
     fn queue(&mut self, records: Vec<u8>, hlc: Hlc, is_sync_due: bool) -> u64 {
-        self.features.each_new(&mut self.allowed, |feature| self.writers.allow(feature));
+        if self.facts.get() != self.stored_facts {
+            self.stored_facts = self.facts.get();
+            self.stored_facts.iter().for_each(|fact| self.writers.store_fact(fact));
+        }
         self.latest = self.latest.max(hlc);
         let (position, grown) = (self.file.position, (FRAME_HEAD + records.len()) as u64);
         // How much of this file is known to be on disk.
@@ -436,8 +440,7 @@ impl Log {
     /// that is above their earlier ones.
     pub fn append_joint(&mut self, change: (u64, &Arc<JointChange>), records: &mut Vec<u8>, hlc: Hlc) {
         if self.joint.last() == 0 {
-            self.writers.allow(FormatFeature::JointMembers);
-            self.writers.allow(FormatFeature::JointChanges);
+            self.writers.store_fact(DataFact::JointChanges);
         }
         self.joint.add(change, records, self.cut());
         self.append(records, hlc);

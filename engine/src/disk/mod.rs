@@ -45,19 +45,18 @@ mod direct;
 mod durable;
 mod entries;
 mod fixed;
-mod format;
 mod history;
 mod joint;
+mod layout;
 mod list;
 mod log;
 mod manifest;
+pub mod migrations;
 mod moments;
 mod names;
-mod old_keys;
 mod padding;
 mod read;
 mod restore;
-mod rules;
 mod scratch;
 mod snapshot;
 mod space;
@@ -97,8 +96,6 @@ pub use self::log::{Log, LogStats};
 pub use self::manifest::BackupManifest;
 #[doc(hidden)]
 pub use self::moments::{StoredItem, StoredNode};
-#[doc(hidden)]
-pub use self::old_keys::{KeyReport, OldKey, convert_keys};
 pub use self::read::Restored;
 #[doc(hidden)]
 pub use self::read::StoreRecovery;
@@ -111,22 +108,22 @@ pub use self::upkeep::DiskUpkeep;
 #[doc(hidden)]
 pub use self::{check::begin_salvage, unfinished::UnfinishedDirectory};
 
-use self::checksum::{has_checksum, read_checked, write_checked};
 use self::cold::ColdNumbers;
 use self::cpus::WriterCpus;
-use self::format::{FormatFeature, LAST_FORMAT};
 use self::history::FileHistory;
 use self::joint::JointProgress;
+use self::layout::DirectoryLayout;
 use self::list::FileList;
 use self::names::{ColdName, FileKind, Name, Newest};
 use self::space::DiskReserve;
 use crate::Millis;
 use crate::hash::{Keyspace, ShardCount};
 use crate::journal::FRAME_HEAD;
+use crate::lines::number_in;
 use crate::system::Cpus;
 
-/// Number of the format of all files.
-const FORMAT: u32 = 1;
+/// The form of the header of a log, a snapshot or a cold file. The format of the data is in `layout.rs`.
+const HEAD_FORM: u32 = 1;
 /// Bytes of a file's header.
 const HEAD: usize = 64;
 const LOG_MAGIC: [u8; 8] = *b"GRIDKV L";
@@ -283,11 +280,6 @@ impl DataDirectory {
             return Err(fault);
         }
         place.remove_unfinished()?;
-        let (path, layout) = (dir.join("layout"), place.layout_text()?);
-        if !has_checksum(&layout) {
-            // An earlier release has written it. On a full disk the next start tries again.
-            let _ = write_checked(&path, &layout);
-        }
         space::trim_logs(dir);
         (place.history, place.reserve) = (FileHistory::found_in(dir), DiskReserve::found_in(dir));
         place.cut_unfinished_joints()?;
@@ -302,14 +294,16 @@ impl DataDirectory {
         random: u64,
     ) -> Result<DataDirectory, DiskError> {
         let lock = lock(dir)?;
-        let path = dir.join("layout");
-        let new = Keyspace { seed: seed.unwrap_or(random), shards, by_slots: true };
-        let keyspace = match read_checked(&path) {
+        let begin_anew = || {
+            let keyspace = Keyspace { seed: seed.unwrap_or(random), shards, by_slots: true };
+            DirectoryLayout::new(keyspace).write(dir).map(|()| keyspace)
+        };
+        let keyspace = match DirectoryLayout::read(dir) {
             // A cluster refuses a start for its number of shards only after the directory was made.
-            Ok(text) if has_other_shards(&text, shards) && is_unused(dir)? => write_layout(&path, new)?,
-            Ok(text) => layout(&path, &text, shards, seed)?,
+            Ok(layout) if layout.keyspace.shards != shards && layout.is_plain() && is_unused(dir)? => begin_anew()?,
+            Ok(layout) => layout.admit(dir, shards, seed).map(|()| layout.keyspace)?,
             // Never begin anew where data is.
-            Err(DiskError::Missing(_)) if names_in(dir)?.is_empty() => write_layout(&path, new)?,
+            Err(DiskError::Missing(_)) if names_in(dir)?.is_empty() => begin_anew()?,
             Err(error) => return Err(error),
         };
         let listed = match read_list(&dir.join(LIST)) {
@@ -377,10 +371,6 @@ impl DataDirectory {
         let is_empty = |name| fs::metadata(self.path(name)).is_ok_and(|file| file.len() <= (HEAD + FRAME_HEAD) as u64);
         let names = self.names()?;
         Ok(!names.iter().all(is_empty))
-    }
-
-    fn layout_text(&self) -> Result<String, DiskError> {
-        read_checked(&self.dir.join("layout"))
     }
 
     /// Where the threads of the calling core run.
@@ -559,7 +549,7 @@ fn cold_names(dir: &Path) -> Result<Vec<ColdName>, DiskError> {
     Ok(files_in(dir)?.iter().filter_map(|name| ColdName::parse(name)).collect())
 }
 
-/// The list of files; empty if an earlier version made the directory.
+/// The list of files; empty if there is none, as after a restore.
 fn read_list(path: &Path) -> Result<FileList, DiskError> {
     match fs::read(path) {
         Ok(text) => FileList::parse(&String::from_utf8_lossy(&text))
@@ -571,23 +561,14 @@ fn read_list(path: &Path) -> Result<FileList, DiskError> {
 
 /// Opens a directory with the settings that it was made with.
 fn reopen(dir: &Path) -> Result<DataDirectory, DiskError> {
-    let path = dir.join("layout");
-    let text = read_checked(&path).map_err(|error| match error {
+    let layout = DirectoryLayout::read(dir).map_err(|error| match error {
         DiskError::Missing(path) => {
             let why = "it is missing, and nothing can be read without it; copy that of a backup".to_owned();
             DiskError::Layout { path, why }
         }
         error => error,
     })?;
-    let shards = number_in(&text, "shards").and_then(|shards| ShardCount::new(u32::try_from(shards).ok()?));
-    let wrong = || DiskError::Layout { path, why: "the number 'shards' makes no sense".to_owned() };
-    DataDirectory::open_damaged(dir, shards.ok_or_else(wrong)?, None, 0)
-}
-
-/// The number in a line `name = number`.
-fn number_in(text: &str, name: &str) -> Option<u64> {
-    let value = text.lines().find_map(|line| line.strip_prefix(name)?.trim_start().strip_prefix('='));
-    value.and_then(|value| value.trim().parse().ok())
+    DataDirectory::open_damaged(dir, layout.keyspace.shards, None, 0)
 }
 
 /// Creates the directory if it is missing, and locks it.
@@ -603,51 +584,10 @@ fn lock(dir: &Path) -> Result<File, DiskError> {
     }
 }
 
-/// Whether a layout of this format names another number of shards.
-fn has_other_shards(text: &str, shards: ShardCount) -> bool {
-    FormatFeature::Rules.format_of(text, false) == u64::from(FORMAT)
-        && number_in(text, "shards").is_some_and(|of| of != u64::from(shards.get()))
-}
-
 /// Whether nothing depends on the layout of a directory: it has no data, misses none, and holds no shards of a cluster.
 fn is_unused(dir: &Path) -> Result<bool, DiskError> {
     let is_bare = files_in(dir)?.iter().all(|name| ["LOCK", "layout", LIST, space::RESERVE].contains(&name.as_str()));
     Ok(is_bare && read_list(&dir.join(LIST)).is_ok_and(|list| list.files().next().is_none()))
-}
-
-/// Writes the settings of a directory without data.
-fn write_layout(path: &Path, keyspace: Keyspace) -> Result<Keyspace, DiskError> {
-    let (seed, shards) = (keyspace.seed, keyspace.shards.get());
-    // The last number is one that must be there: a text that was cut off is noticed.
-    write_checked(path, &format!("format = {FORMAT}\nby_slots = 1\nseed = {seed}\nshards = {shards}\n"))?;
-    Ok(keyspace)
-}
-
-/// The settings of a directory.
-fn layout(path: &Path, text: &str, shards: ShardCount, seed: Option<u64>) -> Result<Keyspace, DiskError> {
-    let wrong = |why: String| DiskError::Layout { path: path.to_owned(), why };
-    let number = |name: &str| number_in(text, name).ok_or_else(|| wrong(format!("the number '{name}' is missing")));
-    let format = number("format")?;
-    if !(1..=LAST_FORMAT).contains(&format) {
-        return Err(wrong(format!(
-            "its format is {format}, but this version reads only the formats 1 to {LAST_FORMAT}"
-        )));
-    }
-    let (of, found) = (number("shards")?, number("seed")?);
-    if of != u64::from(shards.get()) {
-        return Err(wrong(format!("it was made with {of} shards, not {}", shards.get())));
-    }
-    if let Some(seed) = seed.filter(|seed| *seed != found) {
-        return Err(wrong(format!("it was made with the hash seed {found}, not {seed}")));
-    }
-    // Directories of older versions do not have this line.
-    let by_slots = number("by_slots").is_ok_and(|by_slots| by_slots == 1);
-    // No header of a file would show this fault.
-    if !by_slots && (FormatFeature::Notes.is_in(text) || FormatFeature::Rules.is_in(text)) {
-        return Err(wrong("it is damaged: its format needs the line `by_slots = 1`".to_owned()));
-    }
-    rules::rules_in(text).map_err(wrong)?;
-    Ok(Keyspace { seed: found, shards, by_slots })
 }
 
 /// The header of a file.
@@ -675,13 +615,13 @@ impl FileHead {
 fn file_head(magic: [u8; 8], number: u64, shards: Range<u16>, keyspace: Keyspace) -> [u8; HEAD] {
     let mut head = [0; HEAD];
     head[..8].copy_from_slice(&magic);
-    head[8..12].copy_from_slice(&FORMAT.to_le_bytes());
+    head[8..12].copy_from_slice(&HEAD_FORM.to_le_bytes());
     head[12..20].copy_from_slice(&number.to_le_bytes());
     head[20..22].copy_from_slice(&shards.start.to_le_bytes());
     head[22..24].copy_from_slice(&shards.end.to_le_bytes());
     head[24..26].copy_from_slice(&keyspace.shards.get().to_le_bytes());
     head[32..40].copy_from_slice(&keyspace.seed.to_le_bytes());
-    let check = xxh3_64_with_seed(&head[..HEAD - 8], u64::from(FORMAT));
+    let check = xxh3_64_with_seed(&head[..HEAD - 8], u64::from(HEAD_FORM));
     head[HEAD - 8..].copy_from_slice(&check.to_le_bytes());
     head
 }

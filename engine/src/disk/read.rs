@@ -20,7 +20,7 @@ use super::{DataDirectory, DiskError, FileHead, HEAD};
 use crate::cold::ColdShape;
 use crate::hash::{Keyspace, ShardId};
 use crate::hlc::Hlc;
-use crate::journal::{FRAME_HEAD, FRAME_MAGIC, FrameChanges, JournalChange, JournalFrame, OF_COLLECTION, ShardNote};
+use crate::journal::{FRAME_HEAD, FRAME_MAGIC, FrameChanges, JournalChange, JournalFrame, ShardNote};
 use crate::store::{Store, StoreError, key_of};
 
 /// Bytes read at once.
@@ -111,7 +111,7 @@ pub(super) fn read(
         }
         let more = match change {
             JournalChange::Put { value, .. } => value.len(),
-            JournalChange::Patch { at: OF_COLLECTION, bytes, .. } => bytes.len(),
+            JournalChange::Edits { bytes, .. } => bytes.len(),
             JournalChange::Patch { at, bytes, .. } => at as usize + bytes.len(),
             _ => 0,
         };

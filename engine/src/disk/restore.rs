@@ -20,10 +20,13 @@ use super::joint::JointNote;
 use super::names::{FileKind, Name, Newest};
 use super::read::{LogFrames, shard_of};
 use super::unfinished::UnfinishedDirectory;
-use super::{DataDirectory, DiskError, LIST, cold_names, number_in, read_list, reopen, sync_directory, write_whole};
+use super::{
+    DataDirectory, DiskError, LIST, cold_names, migrations, number_in, read_list, reopen, sync_directory, write_whole,
+};
 use crate::Millis;
 use crate::hlc::Hlc;
 use crate::journal::{FRAME_HEAD, FrameChanges, JournalChange, JournalFrame};
+use crate::migrations::{is_earlier_list, members_among};
 
 /// The files to copy, by name: where each is, and how many of its bytes count if that is known.
 type ChosenFiles = BTreeMap<String, (PathBuf, Option<u64>)>;
@@ -51,7 +54,6 @@ fn fill(backup: &Path, to: &Path, until: Option<Millis>) -> Result<BackupSummary
     copy_small_files(backup, to)?;
     sync_directory(to).map_err(DiskError::io("syncing", to))?;
     let text = read_checked(&backup.join("layout"))?;
-    // Earlier releases know no mark, and start only where there is a layout.
     write_whole(&to.join("layout"), &text)?;
     let place = reopen(to)?;
     for (name, (from, length)) in &files {
@@ -65,7 +67,7 @@ fn fill(backup: &Path, to: &Path, until: Option<Millis>) -> Result<BackupSummary
     }
     let Some(until) = until else { return Ok(summary) };
     summary.bytes -= cut_back(&place, until)?;
-    super::old_keys::cut_back(&place, until)?;
+    migrations::forget_moves_after(&place, until)?;
     if has_older_snapshots {
         add_cold_files(backup, &place, &mut summary)?;
     }
@@ -79,13 +81,12 @@ pub(super) fn contents(backup: &Path) -> Result<(Millis, ChosenFiles), DiskError
         DiskError::Missing(_) => DiskError::NoBackup(backup.to_owned()),
         error => error,
     })?;
-    let format = number_in(&list, "format");
-    if !backup::FORMATS.map(Some).contains(&format) {
-        let why = format!("its format is {format:?}, but this version reads only the formats {:?}", backup::FORMATS);
+    let format = number_in(&list, "format").unwrap_or(0);
+    if format != backup::FORMAT && !is_earlier_list(format) {
+        let why = format!("its format is {format}, but this version reads only the formats 1 to {}", backup::FORMAT);
         return Err(DiskError::Layout { path, why });
     }
-    // The lists of older backups name no cold files.
-    let cold = cold_names(backup)?.into_iter().map(|name| (name.to_string(), None));
+    let cold = migrations::unlisted_cold_files(backup)?.into_iter().map(|name| (name, None));
     let listed = listed_files(&path, &list)?.into_iter().map(|(name, length)| (name.to_owned(), Some(length)));
     let mut files = ChosenFiles::new();
     for (name, length) in cold.chain(listed) {
@@ -210,8 +211,8 @@ fn cut_back(place: &DataDirectory, until: Millis) -> Result<u64, DiskError> {
     }
 }
 
-/// The first joint change that a log leaves out, by its start and its first shard. `None` stands for all logs.
-type LateChanges = BTreeMap<(u64, Option<u16>), u64>;
+/// The first joint change that a log leaves out, by its start and its first shard.
+type LateChanges = BTreeMap<(u64, u16), u64>;
 
 fn cut_logs(
     place: &DataDirectory,
@@ -223,17 +224,19 @@ fn cut_logs(
     for name in names {
         let (mut frames, is_log, start) =
             (LogFrames::open(place, name)?, name.kind == FileKind::Log, name.start.into());
+        let of_start = names.iter().filter(|other| other.kind == FileKind::Log && other.start == name.start);
+        let all = Vec::from_iter(of_start.map(|log| log.first));
         // Frames without a time are the first parts of a long turn.
         let (mut end, mut newest) = (frames.position(), Hlc::ZERO);
         let mut is_later = is_log && shortened.contains(&(start, name.first));
         while let Some((frame, records)) = frames.next()? {
             let part = JointNote::of_part(records).filter(|_| is_log);
-            let late = [None, Some(name.first)].iter().filter_map(|log| too_late.get(&(start, *log))).min();
+            let late = too_late.get(&(start, name.first));
             is_later |=
                 frame.hlc.millis() > until || part.as_ref().zip(late).is_some_and(|(it, late)| it.number >= *late);
             newest = newest.max(frame.hlc);
             if let Some(part) = part.filter(|_| is_later) {
-                for log in part.members().map(Some).chain((part.members().len() == 0).then_some(None)) {
+                for log in members_among(part.members(), &all) {
                     let first = too_late.entry((start, log)).or_insert(part.number);
                     *first = part.number.min(*first);
                 }

@@ -21,13 +21,13 @@ use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 
 use super::cold::{ColdCensus, PresentPieces};
-use super::format::FormatFeature;
 use super::log::{Log, OpenLog};
 use super::names::{FileKind, Name};
 use super::space::LogFile;
 use super::writers::SyncState;
 use super::{DataDirectory, DiskError, HEAD, device};
 use crate::cold::ColdShape;
+use crate::facts::DataFacts;
 use crate::hash::{KeyHash, ShardId};
 use crate::hlc::Hlc;
 use crate::journal::{FRAME_HEAD, JournalChange, JournalFrame};
@@ -88,7 +88,7 @@ enum Slice {
     /// The end, and what must be on disk before the snapshot counts.
     Last {
         entries: u64,
-        features: Vec<FormatFeature>,
+        facts: DataFacts,
         hlc: Hlc,
         log: Arc<LogFile>,
         cold: Option<(Vec<PathBuf>, PresentPieces)>,
@@ -192,10 +192,10 @@ impl Snapshot {
                 return Ok(SnapshotStep::Wait);
             }
             let cold = log.cold.as_ref().map(|cold| cold.borrow_mut().files_to_sync());
-            let features = store.entries_mut().journal().map(|journal| journal.features.of_collections());
+            let facts = store.entries_mut().journal().map(|journal| journal.facts.get());
             let last = Slice::Last {
                 entries: self.entries,
-                features: features.unwrap_or_default(),
+                facts: facts.unwrap_or_default(),
                 hlc: log.time_of(store.entries().last_hlc()),
                 log: log.file(),
                 cold,
@@ -345,8 +345,8 @@ fn write_entries(
             Slice::Records(records, hlc) => {
                 append(&records, hlc).map_err(DiskError::io("writing", &path))?;
             }
-            Slice::Last { entries, features, hlc, log, cold } => {
-                features.into_iter().try_for_each(|feature| place.allow(feature))?;
+            Slice::Last { entries, facts, hlc, log, cold } => {
+                facts.iter().try_for_each(|fact| place.store_fact(fact))?;
                 // The snapshot refers to them, and the logs that have the same values are removed.
                 if let Some((files, pieces)) = cold {
                     pieces.wait().map_err(DiskError::io("writing cold files in", place.dir()))?;

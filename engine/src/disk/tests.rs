@@ -3,6 +3,7 @@
 mod collections;
 mod damage;
 mod flush_marks;
+mod formats;
 mod joint;
 mod space;
 mod syncs;
@@ -24,6 +25,7 @@ use super::*;
 use crate::Millis;
 use crate::backend::{FILE_BACKEND, Registry, TIERED_BACKEND};
 use crate::hash::{KeyHash, ShardId};
+use crate::lines::value_in;
 use crate::record::Meta;
 use crate::store::{Store, StoreConfig};
 
@@ -119,6 +121,11 @@ impl Core {
             }
         }
     }
+}
+
+/// The facts in the layout of a directory.
+fn facts_in(dir: &Path) -> String {
+    value_in(&fs::read_to_string(dir.join("layout")).unwrap(), "has").unwrap().to_owned()
 }
 
 /// A node with several cores.

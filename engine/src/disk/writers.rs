@@ -28,8 +28,8 @@ use std::time::{Duration, Instant};
 
 use super::cpus::WriterCpus;
 use super::device;
-use super::format::FormatFeature;
 use super::space::{LogFile, LogSpace, is_full};
+use crate::facts::DataFact;
 use crate::hlc::Hlc;
 use crate::journal::JournalFrame;
 
@@ -68,8 +68,8 @@ enum LogJob {
     Hold(Arc<LogFile>, u64),
     /// Gives that space back.
     Release,
-    /// Raises the format of the directory.
-    Allow(FormatFeature),
+    /// Adds a fact to the layout.
+    StoreFact(DataFact),
     /// Dropped when everything before is appended.
     Tell(Sender<()>),
 }
@@ -243,8 +243,8 @@ impl LogWriters {
         self.ask(LogJob::Release);
     }
 
-    pub(super) fn allow(&self, feature: FormatFeature) {
-        self.ask(LogJob::Allow(feature));
+    pub(super) fn store_fact(&self, fact: DataFact) {
+        self.ask(LogJob::StoreFact(fact));
     }
 
     /// Waits until all frames so far are appended, or the log has failed.
@@ -358,7 +358,9 @@ impl LogThread {
                 self.shared.hold(&mut self.space, end);
             }
             LogJob::Release => self.space.release(),
-            LogJob::Allow(feature) => self.space.place.allow(feature).map_err(|error| self.fail(error.to_string()))?,
+            LogJob::StoreFact(fact) => {
+                self.space.place.store_fact(fact).map_err(|error| self.fail(error.to_string()))?
+            }
             LogJob::Tell(says) => drop(says),
         }
         Ok(())

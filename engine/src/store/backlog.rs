@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use super::{RemovalCause, Store};
 use crate::Millis;
 use crate::hash::ShardId;
-use crate::journal::{JournalChange, OF_COLLECTION};
+use crate::journal::JournalChange;
 
 /// The longest value that is copied, and the most bytes of a record that takes further changes.
 const LONG: usize = 64 << 10;
@@ -91,7 +91,6 @@ impl SoloBacklog {
         // Records are dropped whole, so each is a small part of its shard's share.
         let full = (limit / self.shards.len() / 4).min(LONG);
         let change = match change {
-            JournalChange::Patch { at: OF_COLLECTION, .. } => change,
             JournalChange::Patch { key, meta, .. } | JournalChange::Meta { key, meta }
                 if !self.shards[at].keeps_patches.load(Relaxed) =>
             {
@@ -181,7 +180,7 @@ mod tests {
             let kind = |change| match change {
                 JournalChange::Put { .. } => b'p',
                 JournalChange::Meta { .. } => b'm',
-                JournalChange::Patch { .. } => b'e',
+                JournalChange::Patch { .. } | JournalChange::Edits { .. } => b'e',
                 JournalChange::Remove { .. } => b'r',
                 JournalChange::Clear { .. } => b'c',
                 other => panic!("{other:?}"),

@@ -102,7 +102,7 @@ impl Store {
     /// replicas.
     pub(super) fn expire(&mut self, shard: ShardId, hash: KeyHash, key: &[u8], now: Millis) -> Result<(), StoreError> {
         if self.is_locked(hash, key) {
-            return Err(StoreError::locked());
+            return Err(StoreError::KeyChanged);
         } else if !self.config.keep_tombstones {
             self.bury_as(RemovalCause::Expired, shard, hash, key, now)?;
         } else if let Some(known) = self.entries.facts(hash, key).filter(|known| !known.meta.tombstone) {

@@ -17,7 +17,6 @@ use crate::collection::Element;
 use crate::database::Database;
 use crate::hash::{KeyHash, ShardId};
 use crate::hlc::Hlc;
-use crate::journal::FormatFeature;
 use crate::ledger::is_hidden;
 use crate::record::Entry;
 
@@ -42,7 +41,6 @@ impl Store {
     }
 
     fn put_flush_mark(&mut self, shard: ShardId, FlushMark { database, until, next }: FlushMark, now: Millis) {
-        self.entries.journal().into_iter().for_each(|journal| journal.features.add(FormatFeature::FlushMarks));
         let value = [database.index() as u64, until.0, next.0].map(u64::to_le_bytes);
         self.edit_ledger(shard, now, |ledger| _ = ledger.put(Element::pair(FLUSH_MARK, value.as_flattened())));
     }

@@ -211,8 +211,43 @@ pub enum StoreError {
     /// A version from too far in the future: the sender's clock is wrong.
     #[error("ERR {0}")]
     Clock(#[from] TooFarAhead),
-    /// The backend failed, or a rule about types forbids it ([`StoreError::wrong_type`]).
-    #[error("{}", collections::reply_to(.0))]
+    /// The key holds another type than the command needs.
+    #[error("WRONGTYPE Operation against a key holding the wrong kind of value")]
+    WrongType,
+    /// A collection was to be written to a custom backend.
+    #[error("ERR a custom backend stores strings only; the built-in backends have all types")]
+    BackendHasOnlyStrings,
+    /// A collection was to be written in a leaderless cluster.
+    #[error(
+        "ERR a leaderless cluster stores strings only, because its replicas exchange whole values; run `gridkv-node \
+         admin upgrade`, then `gridkv-node admin replication log`; if it is on disk, import its backup into a new \
+         cluster"
+    )]
+    ClusterHasOnlyStrings,
+    /// The collection would get too many elements.
+    #[error("ERR a collection has at most 4294967295 elements; nothing was done: spread them over more keys")]
+    TooManyElements,
+    /// The change of a collection is too long for one record.
+    #[error("ERR one command logs at most 1 GiB of a collection; nothing was done: write it in parts")]
+    ChangeTooLong,
+    /// The key was changed since the command read it, or a transaction has locked it. The caller may try again.
+    #[error("TRYAGAIN the key was changed while this command ran; nothing was done")]
+    KeyChanged,
+    /// A result that is built beside the data does not fit into memory.
+    #[error(
+        "OOM the result needs more than is free of 'maxmemory', and an eighth of it; nothing was done: ask for less at \
+         once, or raise maxmemory"
+    )]
+    NoRoomForResult,
+    /// The values that a command needs from disk are too large together.
+    #[error("ERR the values that this command needs from disk exceed a quarter of maxmemory_clients: name fewer keys")]
+    TooMuchFromDisk,
+    /// A change from a primary or from a file is malformed, or does not follow from what the store has. Earlier changes
+    /// of the same record may have been applied, so the shard needs a full sync.
+    #[error("ERR a change does not fit this copy of the data: {0}")]
+    Misfit(&'static str),
+    /// The backend has failed.
+    #[error("ERR {0}")]
     Backend(#[from] BackendError),
 }
 
@@ -286,7 +321,7 @@ impl ReadCounts {
             self.first.note(hash, record.read_mark(), now);
         } else if record.is_collection() && lives(record.meta(), now) {
             self.hits += 1;
-            return Err(StoreError::wrong_type());
+            return Err(StoreError::WrongType);
         } else {
             self.count_dead(hash, key, !record.is_tombstone());
         }
@@ -653,7 +688,7 @@ impl Store {
         self.settle(now);
         let shard = self.entries.shard_of(hash);
         if self.kind_of(hash, key, now).is_some() {
-            return Err(StoreError::wrong_type());
+            return Err(StoreError::WrongType);
         }
         let known = self.describe(hash, key, now);
         let (len, expires_at) = known.map_or((None, 0), |known| (Some(known.value_len), known.meta.expires_at));

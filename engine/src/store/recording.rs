@@ -59,7 +59,7 @@ impl Store {
     /// Takes back the changes of all records after this index, and those that are in no record.
     ///
     /// # Errors
-    /// [`StoreError::Backend`]: the shard is in no state that it ever had.
+    /// [`StoreError::Backend`], [`StoreError::Misfit`]: the shard is in no state that it ever had.
     pub fn roll_back(&mut self, shard: ShardId, index: u64) -> Result<(), StoreError> {
         self.observers.on_roll_back(shard, index);
         self.entries.note_setback(shard);
@@ -103,7 +103,7 @@ impl Store {
     /// Ends the innermost attempt.
     ///
     /// # Errors
-    /// [`StoreError::Backend`]: not all could be taken back.
+    /// [`StoreError::Backend`], [`StoreError::Misfit`]: not all could be taken back.
     #[doc(hidden)]
     pub fn end_attempt(&mut self, is_kept: bool) -> Result<(), StoreError> {
         let Some(attempt) = self.recorder.take_attempt() else { return Ok(()) };

@@ -9,16 +9,12 @@ use std::collections::BTreeSet;
 
 use super::recorder::UndoEntry;
 use super::{Store, StoreError};
-use crate::backend::{BackendError, ValuePart};
+use crate::backend::ValuePart;
 use crate::collection::CollectionChange;
 use crate::hash::{KeyHash, ShardId};
 use crate::hlc::Version;
-use crate::journal::{Changes, JournalChange, OF_COLLECTION, only_put};
+use crate::journal::{Changes, JournalChange, only_put};
 use crate::record::{MAX_VALUE_LEN, Meta};
-
-pub(super) fn misfit(why: &str) -> StoreError {
-    BackendError(format!("a change of the primary does not fit this replica: {why}")).into()
-}
 
 /// The key of a change that is about one.
 #[inline]
@@ -27,6 +23,7 @@ pub fn key_of<'a>(change: &JournalChange<'a>) -> Option<&'a [u8]> {
         JournalChange::Put { key, .. }
         | JournalChange::Meta { key, .. }
         | JournalChange::Patch { key, .. }
+        | JournalChange::Edits { key, .. }
         | JournalChange::Cold { key, .. }
         | JournalChange::Remove { key } => Some(key),
         JournalChange::Clear { .. } | JournalChange::End { .. } | JournalChange::After { .. } => None,
@@ -56,17 +53,17 @@ impl Store {
     /// sync has not come so far. Returns how many there were.
     ///
     /// # Errors
-    /// [`StoreError::Backend`], also for changes that are malformed or do not fit. The earlier ones are applied.
+    /// [`StoreError::Backend`], [`StoreError::Misfit`]. The earlier ones are applied.
     pub fn replay(&mut self, shard: ShardId, changes: &[u8], below: Option<KeyHash>) -> Result<usize, StoreError> {
         debug_assert!(!self.recorder.is_open(shard), "an open shard would record them again");
         self.reads.doomed = None;
         let mut count = 0;
         for change in Changes::new(changes) {
-            let change = change.map_err(|malformed| misfit(malformed.0))?;
+            let change = change.map_err(|malformed| StoreError::Misfit(malformed.0))?;
             count += 1;
             let Some(key) = key_of(&change) else {
                 if change != (JournalChange::Clear { shard }) {
-                    return Err(misfit("it belongs in no record of this shard"));
+                    return Err(StoreError::Misfit("it belongs in no record of this shard"));
                 }
                 // On a full disk, a snapshot is due only after a write.
                 self.writes += u64::from(self.entries.books(shard).digest.count > 0);
@@ -75,7 +72,7 @@ impl Store {
             };
             let hash = self.locate(key);
             if self.config.keyspace.shard(hash) != shard {
-                return Err(misfit("its key is in another shard"));
+                return Err(StoreError::Misfit("its key is in another shard"));
             }
             if below.is_none_or(|below| hash < below) {
                 self.replay_one(shard, hash, change)?;
@@ -124,14 +121,14 @@ impl Store {
                 self.after_write(shard, hash, key, false, meta);
                 Ok(())
             }
-            JournalChange::Patch { at: OF_COLLECTION, .. } => self.replay_edits(hash, change),
+            JournalChange::Edits { .. } => self.replay_edits(hash, change),
             JournalChange::Patch { key, at, bytes, meta } => {
                 self.entries.resume_clock(meta.version.hlc);
                 self.bring(hash, key)?;
                 let (from, to) = (at as usize, at as usize + bytes.len());
                 let part = ValuePart { whole: self.length_for_change(hash, key)?.max(to), from, to };
                 if part.whole > MAX_VALUE_LEN {
-                    return Err(misfit("its value is too long"));
+                    return Err(StoreError::Misfit("its value is too long"));
                 }
                 if self.entries.edit(hash, key, part, meta, &mut |part| part.copy_from_slice(bytes)) {
                     self.after_write(shard, hash, key, false, meta);
@@ -146,17 +143,17 @@ impl Store {
                 self.writes += u64::from(self.take_out(shard, hash, key)?.is_some());
                 Ok(())
             }
-            _ => Err(misfit("its value is on a disk")),
+            _ => Err(StoreError::Misfit("its value is on a disk")),
         }
     }
 
     /// The length of a value that is to be changed in part.
     fn length_for_change(&mut self, hash: KeyHash, key: &[u8]) -> Result<usize, StoreError> {
         if self.kind_of(hash, key, 0).is_some() {
-            return Err(misfit("its key has a collection"));
+            return Err(StoreError::Misfit("its key has a collection"));
         }
         let known = self.entries.facts(hash, key).filter(|known| !known.meta.tombstone);
-        known.map(|known| known.value_len).ok_or_else(|| misfit("its key is absent"))
+        known.map(|known| known.value_len).ok_or(StoreError::Misfit("its key is absent"))
     }
 
     /// Runs `change`, and has the journal keep what it does, also if that follows a replicated log.
@@ -176,8 +173,8 @@ impl Store {
     pub fn take_back_withheld(&mut self, shard: ShardId, changes: &[u8]) -> Result<(), StoreError> {
         let mut saved_whole = BTreeSet::new();
         let applied = Changes::new(changes).try_for_each(|change| {
-            let change = change.map_err(|malformed| misfit(malformed.0))?;
-            let key = key_of(&change).ok_or_else(|| misfit("it cannot be undone"))?;
+            let change = change.map_err(|malformed| StoreError::Misfit(malformed.0))?;
+            let key = key_of(&change).ok_or(StoreError::Misfit("it cannot be undone"))?;
             let hash = self.locate(key);
             let builds = CollectionChange::of(&change).is_some_and(|edits| edits.base != Version::ZERO);
             if builds && !saved_whole.contains(key) {
@@ -215,7 +212,7 @@ impl Store {
                 let former = self.entries.load_former(place, (key, len, meta))?;
                 return Changes::new(&former).flatten().try_for_each(|it| self.replay_one(shard, entry.hash, it));
             }
-            JournalChange::Patch { at: OF_COLLECTION, .. } => return self.replay_edits(entry.hash, inverse),
+            JournalChange::Edits { .. } => return self.replay_edits(entry.hash, inverse),
             JournalChange::Patch { key, .. } => self.bring(entry.hash, key)?,
             _ => {}
         }

@@ -7,7 +7,7 @@
 use super::{Store, StoreError};
 use crate::collection::CollectionChange;
 use crate::hlc::Hlc;
-use crate::journal::{JournalChange, OF_COLLECTION};
+use crate::journal::JournalChange;
 
 impl Store {
     /// Applies a change from disk. Changes that do not fit the current state are ignored, such as those of an
@@ -18,7 +18,7 @@ impl Store {
     /// [`StoreError::Backend`].
     pub fn restore(&mut self, change: JournalChange<'_>) -> Result<(), StoreError> {
         match change {
-            JournalChange::Patch { at: OF_COLLECTION, .. } => {
+            JournalChange::Edits { .. } => {
                 CollectionChange::of(&change).map_or(Ok(()), |change| self.restore_edits(change))?;
             }
             _ => self.entries.restore(change)?,

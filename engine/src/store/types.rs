@@ -42,12 +42,12 @@ impl Store {
     /// The length of the string under a key, or 0. Counts as a hit or a miss, and reads no disk.
     ///
     /// # Errors
-    /// [`StoreError::wrong_type`].
+    /// [`StoreError::WrongType`].
     pub fn string_len(&mut self, key: &[u8], now: Millis) -> Result<usize, StoreError> {
         let hash = self.locate(key);
         self.note_read_of(hash, key, now);
         match self.find(hash, key, now) {
-            Some(_) if self.type_of(key) != ValueType::String => Err(StoreError::wrong_type()),
+            Some(_) if self.type_of(key) != ValueType::String => Err(StoreError::WrongType),
             found => Ok(found.map_or(0, |entry| entry.value_len)),
         }
     }
@@ -55,16 +55,16 @@ impl Store {
     /// As [`Store::peek`].
     ///
     /// # Errors
-    /// [`StoreError::wrong_type`].
+    /// [`StoreError::WrongType`].
     #[inline]
     pub fn peek_string(&mut self, hash: KeyHash, key: &[u8], now: Millis) -> Result<Option<Entry<'_>>, StoreError> {
         if self.entries.is_tiered() || self.entries.in_memory().is_none() {
             let is_string = self.kind_of(hash, key, now).is_none();
-            return if is_string { Ok(self.peek(hash, key, now)) } else { Err(StoreError::wrong_type()) };
+            return if is_string { Ok(self.peek(hash, key, now)) } else { Err(StoreError::WrongType) };
         }
         let Some(tables) = self.entries.in_memory() else { unreachable!("looked at just now") };
         match tables.record(hash, key).filter(|record| lives(record.meta(), now)) {
-            Some(record) if record.is_collection() => Err(StoreError::wrong_type()),
+            Some(record) if record.is_collection() => Err(StoreError::WrongType),
             found => Ok(found.map(|record| record.entry())),
         }
     }

@@ -50,11 +50,6 @@ pub fn numbers_in(mut value: &[u8]) -> Option<(u64, u64)> {
     Some((floor, take_varint(&mut value)?))
 }
 
-/// Whether the value of a copy has the second form.
-pub(crate) fn has_own_groups(value: &[u8]) -> bool {
-    value.get(8) == Some(&FORM_WITH_GROUPS)
-}
-
 /// Keys that learning has put into a group: that of their database, or [one of their own](RuleSet::apart).
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LearnedRule {

@@ -3,7 +3,6 @@
 //!
 //! Not here: its number, name and shape (`kind.rs`), and its commands (its `ROWS`).
 
-use crate::journal::FormatFeature;
 use crate::kind::CollectionKind;
 use crate::rdb::ModuleForm;
 
@@ -18,8 +17,6 @@ pub(crate) struct TypeDescription {
     pub(crate) module: Option<(&'static str, u32)>,
     /// The cluster version from which all nodes know it.
     pub(crate) cluster_version: u16,
-    /// What a data directory needs to hold it, besides [`FormatFeature::Collections`].
-    pub(crate) format: FormatFeature,
     /// Whether its elements are no public format. Readers of the change feed then get whole values.
     pub(crate) has_private_elements: bool,
     /// Its form in RDB files and in `DUMP`, if a module of Redis has it. Without one its elements are written under a
@@ -28,13 +25,12 @@ pub(crate) struct TypeDescription {
 }
 
 impl TypeDescription {
-    /// A type that every release with collections has.
+    /// One of the types that Redis has without a module.
     pub(crate) const CLASSIC: TypeDescription = TypeDescription {
         encoding: None,
         group_and_category: None,
         module: None,
         cluster_version: 0,
-        format: FormatFeature::Collections,
         has_private_elements: false,
         rdb: None,
     };
@@ -43,7 +39,6 @@ impl TypeDescription {
     pub(crate) const NEW: TypeDescription = TypeDescription {
         encoding: Some("raw"),
         cluster_version: 10,
-        format: FormatFeature::FurtherKinds,
         has_private_elements: true,
         ..TypeDescription::CLASSIC
     };
@@ -60,24 +55,6 @@ macro_rules! with_their_descriptions {
     };
 }
 crate::kind::all_kinds!(with_their_descriptions);
-
-/// For the number of each kind: the bits of the [`FormatFeature`]s that it needs.
-static FORMAT_BITS: [u16; 16] = {
-    let (mut bits, mut rest) = ([FormatFeature::Collections as u16; 16], CollectionKind::EVERY);
-    while let [kind, later @ ..] = rest {
-        bits[*kind as usize] |= kind.description().format as u16;
-        rest = later;
-    }
-    bits
-};
-
-impl CollectionKind {
-    /// The bits of the [`FormatFeature`]s that the kind of this number needs.
-    #[inline(always)]
-    pub(crate) fn format_bits(number: u8) -> u16 {
-        FORMAT_BITS[usize::from(number & 15)]
-    }
-}
 
 #[doc(hidden)]
 impl CollectionKind {

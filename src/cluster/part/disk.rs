@@ -71,7 +71,7 @@ impl ClusterPart {
         }
         let Some(log) = state.kept.as_ref().map(|kept| kept.log.borrow()) else { return };
         if !self.is_logged() {
-            log.allow_notes();
+            log.announce_notes();
         }
         // A copy stops filling only when its disk has it.
         let last = &self.shards.view().map;

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use gridkv_engine::collection::{CollectionChange, CollectionEdit, CollectionKind};
 use gridkv_engine::database::Database;
 use gridkv_engine::hlc::Version;
-use gridkv_engine::journal::{Changes, JournalChange, OF_COLLECTION};
+use gridkv_engine::journal::{Changes, JournalChange};
 use gridkv_engine::store::RemovalCause;
 
 use crate::data::feed::cursor::ChangeCursor;
@@ -144,7 +144,7 @@ pub(super) fn read_changes(answer: &Bytes, changes: &[u8], slots: &RangeInclusiv
                 Change::Set { database, key, value: answer.slice_ref(value), expires_at: expiry(meta.expires_at) }
             }
             Some(JournalChange::Meta { key, meta }) => patch(named(key), 0, Bytes::new(), meta.expires_at),
-            Some(JournalChange::Patch { key, at, bytes, meta }) if at != OF_COLLECTION => {
+            Some(JournalChange::Patch { key, at, bytes, meta }) => {
                 patch(named(key), at, answer.slice_ref(bytes), meta.expires_at)
             }
             Some(JournalChange::Remove { key }) => {

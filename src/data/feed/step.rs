@@ -213,7 +213,7 @@ impl FeedStep {
         let changes = later.flat_map(Changes::new).flatten().take(LOOKS.1);
         let mut changes = changes.inspect(|_| self.looks = self.looks.saturating_sub(1));
         let next = changes.find(|it| key_of(it) == Some(key) && !matches!(it, JournalChange::Patch { bytes: [], .. }));
-        next.is_some_and(|next| !matches!(next, JournalChange::Patch { .. }))
+        next.is_some_and(|next| !matches!(next, JournalChange::Patch { .. } | JournalChange::Edits { .. }))
     }
 
     /// Adds the next page of a copy, if one is under way, and moves the mark.

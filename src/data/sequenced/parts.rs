@@ -316,7 +316,7 @@ impl CoreState {
             keys.iter().for_each(|key| inject_fault(&[key.bytes]));
             store.heat().note_reads(keys, |key| (KeyHash(key.hash), key.bytes));
             let put = |key: &GroupKey<'_>, value: Result<Option<&[u8]>, StoreError>| match value {
-                Err(error) if !error.is_wrong_type() => false,
+                Err(error) if error != StoreError::WrongType => false,
                 value => put_value(run, (head, key.index), Ok(value.unwrap_or(None)), (replies, budget)),
             };
             store.values(keys, |key| (KeyHash(key.hash), key.bytes), now, put);

@@ -324,7 +324,7 @@ fn a_flipped_bit_is_repaired() {
 fn a_damaged_layout_is_repaired() {
     WrittenCluster::of_three(FILE, 100).assert_repaired("layout is damaged", |dir| {
         let (path, text) = (dir.join("data/layout"), fs::read_to_string(dir.join("data/layout")).unwrap());
-        fs::write(path, text.replace("format = 2", "format = 3")).unwrap();
+        fs::write(path, text.replace("has = notes", "has =")).unwrap();
     });
 }
 

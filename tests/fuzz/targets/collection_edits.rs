@@ -9,7 +9,7 @@ use gridkv_engine::backend::{FILE_BACKEND, Registry};
 use gridkv_engine::collection::{CollectionEdit, CollectionKind, Element};
 use gridkv_engine::hash::{KeyHash, Keyspace, ShardCount};
 use gridkv_engine::hlc::{Hlc, Version};
-use gridkv_engine::journal::{JournalChange, OF_COLLECTION};
+use gridkv_engine::journal::JournalChange;
 use gridkv_engine::record::Meta;
 use gridkv_engine::store::{ChangeRehearsal, PendingCollections, Store, StoreConfig};
 use libfuzzer_sys::fuzz_target;
@@ -36,7 +36,7 @@ fuzz_target!(|input: &[u8]| {
         let base = store.version(hash, KEY, 0).map_or(0, |version| version.hlc.0);
         let (bytes, mut record) = ([&[kind as u8][..], &base.to_le_bytes(), &[0, 0], edits].concat(), Vec::new());
         let meta = Meta { version: Version { hlc: Hlc(time), node: 0 }, ..Meta::default() };
-        JournalChange::Patch { key: KEY, at: OF_COLLECTION, bytes: &bytes, meta }.write(&mut record);
+        JournalChange::Edits { key: KEY, bytes: &bytes, meta }.write(&mut record);
         let mut rehearsal = ChangeRehearsal::default();
         while !rehearsing.rehearse(&mut rehearsal, &record, 5) {}
         rehearsing.offer_rehearsal(rehearsal);

@@ -7,7 +7,7 @@
 use gridkv_engine::backend::{FILE_BACKEND, Registry};
 use gridkv_engine::hash::{KeyHash, Keyspace, ShardCount, ShardId};
 use gridkv_engine::hlc::Hlc;
-use gridkv_engine::journal::{Changes, JournalChange, OF_COLLECTION};
+use gridkv_engine::journal::{Changes, JournalChange};
 use gridkv_engine::store::{Store, StoreConfig, key_of};
 use libfuzzer_sys::fuzz_target;
 
@@ -44,7 +44,7 @@ fuzz_target!(|input: &[u8]| {
         match change {
             // What is of no shard of this store is left out by who reads files.
             JournalChange::Clear { shard } if shard.0 >= SHARDS.get() => {}
-            JournalChange::Patch { at: OF_COLLECTION, .. } => _ = store.restore(change),
+            JournalChange::Edits { .. } => _ = store.restore(change),
             JournalChange::Patch { at, .. } if at > FARTHEST => {}
             // This store has no files that such a value could lie in.
             JournalChange::Cold { .. } => assert!(store.restore(change).is_err()),

@@ -19,12 +19,13 @@ use serde::{Deserialize, Serialize};
 
 use super::commands::{KeyCommands, draft_of};
 use super::evictions::CountingPeriod;
+use super::migrations::unrecorded_origin;
 use super::origin::SourceOrigin;
 use super::stream::StreamOutline;
-use crate::server::{DatabaseKey, ServerCommand, ServerFacts};
+use crate::server::{DatabaseKey, ServerCommand};
 
 pub(super) const POSITION: &str = "position";
-/// The first format has no number, no origin, no period and no drafts.
+/// The form of the hash. `migrations/` reads the lower ones.
 pub(super) const FORMAT: u32 = 2;
 
 pub(super) fn ledger_key() -> DatabaseKey {
@@ -61,7 +62,7 @@ impl ExportPosition {
     /// `None` if its format is unknown.
     pub(super) fn read(json: &[u8]) -> Option<ExportPosition> {
         let read = serde_json::from_slice::<ExportPosition>(json).ok().filter(|it| it.format <= Some(FORMAT))?;
-        let origin = read.origin.or_else(|| SourceOrigin::of(read.cursor.as_ref()?, &ServerFacts::default()));
+        let origin = read.origin.or_else(|| unrecorded_origin(read.cursor.as_deref()));
         Some(ExportPosition { origin, ..read })
     }
 }

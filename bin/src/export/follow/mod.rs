@@ -13,6 +13,7 @@ mod exporter;
 mod ledger;
 mod libraries;
 mod list;
+mod migrations;
 mod origin;
 mod progress;
 mod source;

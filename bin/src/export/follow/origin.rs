@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::server::ServerFacts;
 
-/// See the file's head. Nodes before 0.1.2 tell only the cluster.
+/// Whose data a source has. A stored origin may tell only the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct SourceOrigin {
     /// 0 for a node that is in no cluster.

@@ -5,11 +5,12 @@ use std::fs::File;
 use std::sync::PoisonError;
 
 use super::{JointMembers, JointNote};
-use crate::disk::format::FormatFeature;
 use crate::disk::names::{FileKind, Name, Newest};
 use crate::disk::read::LogFrames;
 use crate::disk::{DataDirectory, DiskError, HEAD, LogCut};
+use crate::facts::DataFact;
 use crate::journal::{FRAME_HEAD, FrameChanges, JournalChange};
+use crate::migrations;
 
 /// A part that another log may lack, and the place `before` it.
 #[derive(Clone, Debug)]
@@ -35,9 +36,8 @@ fn first_unfinished<P: Copy>(mut logs: Vec<LogEnd<P>>) -> Vec<Option<P>> {
     let (mut cuts, mut has_cut) = (vec![None; logs.len()], true);
     while std::mem::take(&mut has_cut) {
         for (log, cut) in logs.iter_mut().zip(&mut cuts) {
-            let is_unfinished = |part: &OpenPart<P>| match &*part.members {
-                [] => lasts.values().any(|last| *last < part.number),
-                members => members.iter().any(|member| lasts.get(member).is_none_or(|last| *last < part.number)),
+            let is_unfinished = |part: &OpenPart<P>| {
+                part.members.iter().any(|member| lasts.get(member).is_none_or(|last| *last < part.number))
             };
             if let Some(at) = log.open.iter().position(is_unfinished) {
                 (*cut, has_cut) = (Some(log.open[at].before), true);
@@ -98,7 +98,7 @@ impl DataDirectory {
 
     /// The logs of each core of the last start, unless they cannot have an unfinished joint change.
     pub(in crate::disk) fn unclosed_chains(&self) -> Result<Vec<Vec<Name>>, DiskError> {
-        let names = if self.allows(FormatFeature::JointChanges) { self.names()? } else { Vec::new() };
+        let names = if self.has(DataFact::JointChanges) { self.names()? } else { Vec::new() };
         let (newest, start, mut chains) = (Newest::new(&names), names.last().map(|it| it.start), BTreeMap::new());
         for name in names.iter().filter(|it| it.kind == FileKind::Log && Some(it.start) == start) {
             if !newest.is_obsolete(name) {
@@ -116,8 +116,9 @@ impl DataDirectory {
     /// The logs that must be shorter, with their lengths.
     pub(in crate::disk) fn joint_cuts(&self, chains: &[Vec<Name>]) -> Result<BTreeMap<Name, u64>, DiskError> {
         let (mut logs, mut cuts) = (Vec::new(), BTreeMap::new());
+        let all = Vec::from_iter(chains.iter().map(|chain| chain[0].first));
         for chain in chains {
-            match self.read_parts(chain) {
+            match self.read_parts(chain, &all) {
                 // Damage is no reason to cut the others. The reading that follows reports it.
                 Err(DiskError::Damaged { .. }) => return Ok(cuts),
                 read => logs.push(read?),
@@ -132,8 +133,9 @@ impl DataDirectory {
         Ok(cuts)
     }
 
-    /// The parts in a core's logs, each with its log and the position of its frame.
-    fn read_parts(&self, chain: &[Name]) -> Result<LogEnd<(usize, u64)>, DiskError> {
+    /// The parts in a core's logs, each with its log and the position of its frame. `all` has the first shards of
+    /// all cores.
+    fn read_parts(&self, chain: &[Name], all: &[u16]) -> Result<LogEnd<(usize, u64)>, DiskError> {
         let mut log = LogEnd { first_shard: chain[0].first, settled: 0, open: Vec::new() };
         let (mut length_before, mut known) = (u64::MAX, BTreeSet::<JointMembers>::new());
         for (at, name) in chain.iter().enumerate() {
@@ -146,7 +148,7 @@ impl DataDirectory {
                 }
                 match JointNote::read(records) {
                     Some(note) if !note.is_repeated => {
-                        let members = JointMembers::from_iter(note.members());
+                        let members = JointMembers::from(migrations::members_among(note.members(), all));
                         let members = known.get(&members).cloned().unwrap_or(members);
                         known.insert(members.clone());
                         log.open.push(OpenPart { number: note.number, members, before: (at, frame.position) });
@@ -187,9 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn a_part_without_members_needs_all_logs_and_a_member_without_a_log_has_nothing() {
-        let all = vec![log(0, &[(1, &[]), (2, &[])]), log(1, &[(1, &[]), (2, &[])]), log(2, &[(1, &[])])];
-        assert_eq!(first_unfinished(all), [Some(2), Some(2), None]);
+    fn a_member_without_a_log_has_nothing() {
         assert_eq!(first_unfinished(vec![log(0, &[(5, &[0, 1])])]), [Some(5)]);
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Each has a number, and the numbers rise in each log. Each core that takes part ends a frame with a note for the
 //! shard 65535, and its part is in that frame. The note has the number and the *members*: the first shards of those
-//! logs. A note without members means all logs. A new log repeats the last number.
+//! logs. A new log repeats the last number.
 //!
 //! ```text
 //!   core 0   ── 7 ──────────┤ 9 ──     core 2 lacks 8, so a start cuts core 1 before it
@@ -32,7 +32,7 @@ use crate::journal::{FrameChanges, JournalChange, write_note};
 
 const OF_JOINT: ShardId = ShardId(u16::MAX);
 
-/// The first shards of the logs that have a part of a change. Empty for all logs.
+/// The first shards of the logs that have a part of a change.
 type JointMembers = Arc<[u16]>;
 
 /// What a frame says about a joint change.
@@ -68,7 +68,6 @@ impl<'a> JointNote<'a> {
         JointNote::read(records).filter(|note| !note.is_repeated)
     }
 
-    /// None stands for all logs.
     pub(super) fn members(&self) -> impl ExactSizeIterator<Item = u16> {
         self.members.iter().copied().map(u16::from_le_bytes)
     }

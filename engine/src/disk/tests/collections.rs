@@ -1,4 +1,4 @@
-//! Collections in logs, snapshots, cold files and backups, and the format that they need.
+//! Collections in logs, snapshots, cold files and backups, and what the layout says about them.
 
 use super::*;
 use crate::collection::tests::{EditDice, edit_at_random};
@@ -28,38 +28,27 @@ fn assert_has(node: &mut Node, expected: &[(Vec<u8>, Collection, Meta)]) {
     assert!(found.iter().zip(expected).all(|(a, b)| (&a.0, a.1.view(), a.2) == (&b.0, b.1.view(), b.2)));
 }
 
-fn format_in(path: &Path) -> Option<u64> {
-    number_in(&fs::read_to_string(path).unwrap(), "format")
-}
-
 fn back_up(node: &Node, name: &str) -> PathBuf {
     let cuts = || Some(node.cores.iter().map(|core| core.log.borrow().cut()).collect());
     node.cores[0].log.borrow().place().back_up(name, NOW, cuts).unwrap().path
 }
 
 #[test]
-fn the_format_is_raised_by_the_first_collection_and_by_nothing_else() {
+fn the_layout_has_collections_from_the_first_one_on() {
     let dir = Scratch::new();
     let mut node = Node::open(&dir, 1).unwrap();
-    let formats = |node: &mut Node, name| {
-        node.keep();
-        [dir.0.join("layout"), back_up(node, name).join(backup::LIST)].map(|path| format_in(&path).unwrap())
-    };
     node.set(b"string", b"value");
     fill(&mut node, b"set", CollectionKind::Set, 0..0);
     node.keep();
     node.cores[0].begin_snapshot();
     node.cores[0].finish_snapshot();
-    assert_eq!(formats(&mut node, "strings"), [1, 1]);
+    assert_eq!(facts_in(&dir.0), "");
     fill(&mut node, b"set", CollectionKind::Set, 0..1);
-    assert_eq!(formats(&mut node, "set"), [3, 2]);
-    node.cores[0].log.borrow().allow_notes();
-    assert_eq!(formats(&mut node, "notes"), [4, 2]);
-    fill(&mut node, b"filter", CollectionKind::Bloom, 0..0);
-    assert_eq!(formats(&mut node, "no-filter"), [4, 2]);
-    fill(&mut node, b"filter", CollectionKind::Bloom, 0..1);
-    assert_eq!(formats(&mut node, "filter"), [1028, 2]);
-    assert_eq!(format_in(&back_up(&node, "again").join("layout")), Some(1028));
+    node.keep();
+    assert_eq!(facts_in(&dir.0), "collections");
+    node.cores[0].log.borrow().announce_notes();
+    node.keep();
+    assert_eq!(facts_in(&back_up(&node, "notes")), "notes collections");
 }
 
 #[test]
@@ -105,7 +94,7 @@ fn collections_that_change_during_snapshots_survive_starts_backups_and_salvage()
         assert_eq!(salvage(&dir.0, &salvaged.0, false).unwrap().lost_bytes, 0);
         for (dir, cores) in [(&dir, 1), (&restored, 3), (&salvaged, 2)] {
             assert_eq!(read_entries(&dir.0).unwrap().len(), expected.len() as u64);
-            assert_eq!(format_in(&dir.0.join("layout")), Some(1027));
+            assert_eq!(facts_in(&dir.0), "collections");
             let mut node = Node::open(dir, cores).unwrap();
             assert!(!node.cores[0].store.set_leaderless(true));
             assert_has(&mut node, &expected);
@@ -198,7 +187,7 @@ fn a_filter_and_its_splices_have_their_recorded_bytes_and_are_read_from_them() {
     }
     node.keep();
     drop(node);
-    assert_eq!(format_in(&dir.0.join("layout")), Some(1027));
+    assert_eq!(facts_in(&dir.0), "collections");
     let hash = console.store.locate(b"f");
     let (filter, meta) = console.store.entries_mut().raw_collection(hash, b"f").unwrap();
     assert_has(&mut Node::open(&dir, 1).unwrap(), &[(b"f".to_vec(), filter.freeze(), meta)]);

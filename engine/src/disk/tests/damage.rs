@@ -47,22 +47,6 @@ fn a_backup_whose_list_has_lost_a_file_is_not_restored() {
     restore(&backup, &new.0, None).unwrap();
 }
 
-#[test]
-fn a_layout_has_its_recorded_text_and_gets_a_new_checksum_after_an_earlier_release() {
-    let dir = Scratch::new();
-    kept(&dir);
-    let (path, plain) = (dir.0.join("layout"), "by_slots = 1\nseed = 99\nshards = 32\n");
-    let written = fs::read_to_string(&path).unwrap();
-    assert_eq!(written, format!("format_checksum = 1 0f3da971cd05c10b\nformat = 1\n{plain}"));
-    // So does 1152e539 raise the format.
-    let others = written.split_inclusive('\n').filter(|line| !line.starts_with("format"));
-    fs::write(&path, format!("format = 3\n{}", others.collect::<String>())).unwrap();
-    assert_eq!(Node::open(&dir, 1).unwrap().held().len(), 21);
-    assert_eq!(fs::read_to_string(&path).unwrap(), with_checksum(&format!("format = 3\n{plain}")));
-    // And so does it mark a directory of the first release.
-    assert!(checksum::is_whole(&format!("old_keys_until = 5\n{written}")));
-}
-
 /// The frame that says that all of the log was on disk goes with the changes before it.
 #[test]
 fn a_log_that_a_stop_or_a_start_has_found_whole_is_never_torn() {

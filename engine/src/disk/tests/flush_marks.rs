@@ -1,22 +1,19 @@
-//! A program that knows no flush marks must refuse a directory that may have one.
+//! The mark of a long flush on disk.
 
 use super::*;
 use crate::database::Database;
 
 #[test]
-fn a_flush_mark_raises_the_format_and_outlasts_a_restart() {
+fn a_flush_mark_outlasts_a_restart() {
     let (dir, flushed) = (Scratch::new(), Database::new(3).unwrap());
-    let format = || number_in(&fs::read_to_string(dir.0.join("layout")).unwrap(), "format");
     let mut node = Node::open(&dir, 1).unwrap();
     for key in [b"a", b"b", b"c"] {
         node.set(key, b"stays");
         node.set(&flushed.inner(key), b"goes");
     }
     node.keep();
-    assert_eq!(format(), Some(1));
     (0..SHARDS).for_each(|shard| node.cores[0].store.begin_flush(ShardId(shard), flushed, NOW));
     node.keep();
-    assert_eq!(format(), Some(67));
     drop(node);
 
     let store = &mut Node::open(&dir, 1).unwrap().cores[0].store;

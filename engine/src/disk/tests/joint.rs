@@ -120,7 +120,7 @@ fn the_note_of_a_joint_change_keeps_its_bytes() {
     let end = pair(&dir.0).unwrap()[0].join(&of_pair(1)) as usize;
     let bytes = fs::read(&dir.files("log")[0]).unwrap();
     assert_eq!(bytes[end - 20..end], [10, 0, 255, 255, 12, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, SHARDS as u8 / 2, 0]);
-    assert_eq!(number_in(&fs::read_to_string(dir.0.join("layout")).unwrap(), "format"), Some(137));
+    assert_eq!(facts_in(&dir.0), "joint-changes");
 }
 
 #[test]
@@ -156,7 +156,7 @@ fn a_start_and_a_backup_cut_the_same_logs() {
 fn a_note_without_members_needs_all_logs() {
     let dir = Scratch::new();
     let mut cores = four(&dir.0);
-    cores[0].log.borrow().place().allow(crate::disk::format::FormatFeature::JointChanges).unwrap();
+    cores[0].log.borrow().place().store_fact(crate::facts::DataFact::JointChanges).unwrap();
     for (number, logs) in [(1u8, 4), (2, 3)] {
         for core in &mut cores[..logs] {
             let (hash, key) = core.own_key();

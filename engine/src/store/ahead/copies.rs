@@ -350,7 +350,11 @@ impl Store {
     fn prepare_replay(&mut self, change: JournalChange<'_>) -> Option<bool> {
         let (key, meta, new) = match change {
             JournalChange::Put { key, value, meta } if value.len() >= LONG => (key, meta, value),
-            JournalChange::Patch { key, bytes, meta, .. } if bytes.len() >= LONG => (key, meta, bytes),
+            JournalChange::Patch { key, bytes, meta, .. } | JournalChange::Edits { key, bytes, meta }
+                if bytes.len() >= LONG =>
+            {
+                (key, meta, bytes)
+            }
             JournalChange::Meta { key, meta } => (key, meta, &[][..]),
             _ => return None,
         };

@@ -1,15 +1,13 @@
 //! Applies changes of collections that were decided before: by a primary, before a start, or as the inverse of an edit.
 
 use super::writer::LentDraft;
-use super::{STRINGS_ONLY, refusal};
-use crate::backend::{BackendError, EditSite};
+use crate::backend::EditSite;
 use crate::collection::{Collection, CollectionChange, CollectionDraft, CollectionPages};
 use crate::hash::KeyHash;
 use crate::hlc::Version;
 use crate::journal::JournalChange;
 use crate::record::Meta;
 use crate::store::entries::unreadable;
-use crate::store::replay::misfit;
 use crate::store::{Store, StoreError};
 
 impl Store {
@@ -22,7 +20,7 @@ impl Store {
         notes_inverses: bool,
     ) -> Result<Option<(LentDraft, bool)>, StoreError> {
         if self.entries.in_memory().is_none() {
-            return Err(refusal(STRINGS_ONLY));
+            return Err(StoreError::BackendHasOnlyStrings);
         }
         let builds = change.base != Version::ZERO;
         let found = builds.then(|| self.entries.tables().find(hash, change.key)).flatten();
@@ -52,7 +50,7 @@ impl Store {
         let Some((LentDraft { mut draft, site }, is_sound)) = self.edited(hash, &change, false)? else { return Ok(()) };
         if !is_sound {
             self.entries.restore(JournalChange::Remove { key })?;
-            return Err(BackendError("an edit does not fit its collection".into()).into());
+            return Err(StoreError::Misfit("an edit does not fit its collection"));
         }
         self.entries.restore_collection((hash, key), (&mut draft.collection, site), change.meta);
         self.return_draft(draft);
@@ -76,15 +74,15 @@ impl Store {
         record: JournalChange<'_>,
         before: Option<Meta>,
     ) -> Result<(), StoreError> {
-        let change = CollectionChange::of(&record).ok_or_else(|| misfit("its type is unknown"))?;
+        let change = CollectionChange::of(&record).ok_or(StoreError::Misfit("its type is unknown"))?;
         if !CollectionPages::is_partial(change.meta.version) {
             self.entries.resume_clock(change.meta.version.hlc);
         }
         let (LentDraft { mut draft, site }, is_sound) =
-            self.edited(hash, &change, before.is_some())?.ok_or_else(|| misfit("it builds on another version"))?;
+            self.edited(hash, &change, before.is_some())?.ok_or(StoreError::Misfit("it builds on another version"))?;
         if !is_sound {
             self.take_out(self.entries.shard_of(hash), hash, change.key)?;
-            return Err(misfit("an edit makes no sense"));
+            return Err(StoreError::Misfit("an edit makes no sense"));
         }
         self.entries.journal().into_iter().for_each(|journal| journal.note_edits(record));
         self.place((hash, change.key), (&mut draft.collection, site), change.meta);

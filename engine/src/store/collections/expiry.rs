@@ -49,7 +49,7 @@ impl Store {
     /// As [`Store::delete`].
     pub fn remove_expired(&mut self, hash: KeyHash, key: &[u8], now: Millis) -> Result<usize, StoreError> {
         if self.is_locked(hash, key) {
-            return Err(StoreError::locked());
+            return Err(StoreError::KeyChanged);
         }
         let Some(view) = self.with_expired_fields(hash, key, now) else {
             return if self.exists(hash, key, now) { Ok(0) } else { self.delete(hash, key, now).map(|_| 0) };

@@ -10,7 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{CHANGED, Growth, refusal};
+use super::Growth;
 use crate::Millis;
 use crate::backend::EditSite;
 use crate::collection::{Collection, CollectionChange, CollectionDraft, CollectionKind, change_head};
@@ -336,7 +336,7 @@ impl Store {
                 let growth = Growth { bytes: if grows { edits.len() } else { 0 }, ..Growth::NONE };
                 let mut writer = self.write_collection(&key, kind, growth, now)?;
                 writer.expire_at(meta.expires_at);
-                writer.apply(&edits).map_err(|_| refusal(CHANGED))
+                writer.apply(&edits).map_err(|_| StoreError::KeyChanged)
             }
         }?;
         self.note_arrival(&key);

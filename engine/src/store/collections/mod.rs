@@ -25,14 +25,15 @@ mod writer;
 use super::entries::lives;
 use super::{Store, StoreError};
 use crate::Millis;
-use crate::backend::{BackendError, EditSite, FoundEntry, WalkedValue};
+use crate::backend::{EditSite, FoundEntry, WalkedValue};
 use crate::buffer::HeadedBuffer;
 use crate::collection::{
     Collection, CollectionChange, CollectionDraft, CollectionKind, CollectionPages, CollectionView, MAX_ELEMENTS,
 };
+use crate::facts::DataFact;
 use crate::hash::{KeyHash, ShardId};
 use crate::hlc::{Hlc, Version};
-use crate::journal::{FormatFeature, JournalChange};
+use crate::journal::JournalChange;
 use crate::record::Meta;
 #[cfg(doc)]
 use crate::store::StoredEntries;
@@ -48,48 +49,8 @@ pub use rehearsal::ChangeRehearsal;
 pub(crate) use results::ResultRoom;
 pub use writer::{CollectionWriter, OpenCollection};
 
-const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
-const STRINGS_ONLY: &str = "ERR a custom backend stores strings only; the built-in backends have all types";
-const LEADERLESS: &str = "ERR a leaderless cluster stores strings only, because its replicas exchange whole values; \
-                          run `gridkv-node admin upgrade`, then `gridkv-node admin replication log`; \
-                          if it is on disk, import its backup into a new cluster";
-const TOO_MANY: &str = "ERR a collection has at most 4294967295 elements; nothing was done: spread them over more keys";
-const TOO_MUCH: &str = "ERR one command logs at most 1 GiB of a collection; nothing was done: write it in parts";
-const CHANGED: &str = "TRYAGAIN the key was changed while this command ran; nothing was done";
-const NO_ROOM_FOR_RESULT: &str = "OOM the result needs more than is free of 'maxmemory', and an eighth of it; \
-                                  nothing was done: ask for less at once, or raise maxmemory";
 /// Most bytes of one change.
 const MAX_CHANGE: usize = 1 << 30;
-
-/// Refusals about collections. The released enum can gain no variant, so they are [`StoreError::Backend`].
-impl StoreError {
-    /// The key holds another type than the command needs.
-    #[cold]
-    pub fn wrong_type() -> StoreError {
-        refusal(WRONG_TYPE)
-    }
-
-    /// A transaction has locked the key.
-    #[cold]
-    pub(in crate::store) fn locked() -> StoreError {
-        refusal(CHANGED)
-    }
-
-    /// Whether it is [`StoreError::wrong_type`].
-    pub fn is_wrong_type(&self) -> bool {
-        matches!(self, StoreError::Backend(BackendError(text)) if text == WRONG_TYPE)
-    }
-}
-
-fn refusal(reply: &str) -> StoreError {
-    BackendError(reply.to_owned()).into()
-}
-
-/// What a client is told about a [`StoreError::Backend`].
-pub(super) fn reply_to(error: &BackendError) -> String {
-    let refusals = [WRONG_TYPE, STRINGS_ONLY, LEADERLESS, TOO_MANY, TOO_MUCH, CHANGED, NO_ROOM_FOR_RESULT];
-    if refusals.contains(&&error.0[..]) { error.0.clone() } else { format!("ERR {error}") }
-}
 
 /// The collections that a store works on besides its entries.
 #[derive(Default)]
@@ -158,8 +119,8 @@ impl Store {
     #[inline]
     pub fn allows_collections(&self) -> Result<(), StoreError> {
         match self.entries.in_memory() {
-            None => Err(refusal(STRINGS_ONLY)),
-            _ if self.config.keep_tombstones | self.is_leaderless => Err(refusal(LEADERLESS)),
+            None => Err(StoreError::BackendHasOnlyStrings),
+            _ if self.config.keep_tombstones | self.is_leaderless => Err(StoreError::ClusterHasOnlyStrings),
             _ => Ok(()),
         }
     }
@@ -169,7 +130,7 @@ impl Store {
     /// If it has had one, it walks all entries to find that out.
     pub fn set_leaderless(&mut self, is_leaderless: bool) -> bool {
         let (mut has_none, may_have) =
-            (true, self.entries.journal().is_none_or(|journal| journal.features.has(FormatFeature::Collections)));
+            (true, self.entries.journal().is_none_or(|journal| journal.facts.get().has(DataFact::Collections)));
         if let Some(tables) = self.entries.in_memory_mut()
             && may_have
             && is_leaderless
@@ -216,7 +177,7 @@ impl Store {
     /// The live collection under a key; counts as a hit or a miss.
     ///
     /// # Errors
-    /// [`StoreError::wrong_type`], and as [`Store::allows_collections`].
+    /// [`StoreError::WrongType`], and as [`Store::allows_collections`].
     #[inline]
     pub fn collection(
         &mut self,
@@ -238,7 +199,7 @@ impl Store {
         self.reads.count(hash, key, live.is_some(), found.is_some_and(|record| !record.is_tombstone()));
         let Some(record) = live else { return Ok(None) };
         self.reads.first.note(hash, record.read_mark(), now);
-        tables.view(shard, record).filter(|view| view.kind() == kind).map(Some).ok_or_else(StoreError::wrong_type)
+        tables.view(shard, record).filter(|view| view.kind() == kind).map(Some).ok_or(StoreError::WrongType)
     }
 
     /// Brings the value of a key into memory, if it is a collection on disk.
@@ -260,7 +221,7 @@ impl Store {
     ) -> Result<Option<FoundEntry>, StoreError> {
         let found = self.entries.in_memory().and_then(|tables| tables.find(hash, key));
         match found.filter(|found| lives(found.meta, now)) {
-            Some(found) if found.kind != Some(kind) => Err(StoreError::wrong_type()),
+            Some(found) if found.kind != Some(kind) => Err(StoreError::WrongType),
             found => Ok(found),
         }
     }
@@ -346,8 +307,7 @@ impl Store {
         for (key, draft) in keys.iter().zip(&drafts) {
             self.budget.admit_removal(key)?;
             let known = self.entries.raw_collection(self.locate(key), key).map(|(_, meta)| meta);
-            expiries
-                .push(known.filter(|meta| meta.version == draft.base()).ok_or_else(|| refusal(CHANGED))?.expires_at);
+            expiries.push(known.filter(|meta| meta.version == draft.base()).ok_or(StoreError::KeyChanged)?.expires_at);
         }
         for ((key, mut draft), expires_at) in keys.iter().zip(drafts).zip(expiries).filter(|it| it.0.1.is_changed()) {
             self.install_admitted((self.locate(key), key), &mut draft, (None, expires_at), now)?;
@@ -368,7 +328,7 @@ impl Store {
                 return Ok(());
             }
             let known = self.entries.raw_collection(hash, key).filter(|(_, meta)| meta.version == draft.base());
-            let (view, meta) = known.ok_or_else(|| refusal(CHANGED))?;
+            let (view, meta) = known.ok_or(StoreError::KeyChanged)?;
             grows = if draft.view().len() < view.len() { 0 } else { grows.saturating_sub(view.memory_bytes()) };
             expires_at = if mirrors.is_some() { expires_at } else { meta.expires_at };
         }
@@ -376,7 +336,7 @@ impl Store {
             return self.delete(hash, key, now).map(drop);
         }
         if draft.view().len() > MAX_ELEMENTS {
-            return Err(refusal(TOO_MANY));
+            return Err(StoreError::TooManyElements);
         }
         self.check(key, 0)?;
         self.admit_result(hash, grows)?;
@@ -401,7 +361,7 @@ impl Store {
         let meta = Meta { version: version.unwrap_or_else(|| self.entries.mint(now)), expires_at, tombstone: false };
         if self.needs_edits(shard) {
             if draft.change().map_or(draft.view().memory_bytes(), <[u8]>::len) > MAX_CHANGE {
-                return Err(refusal(TOO_MUCH));
+                return Err(StoreError::ChangeTooLong);
             }
             if self.recorder.is_recorded(shard) {
                 self.recorder.save_entry(&mut self.entries, shard, hash, key);

@@ -11,7 +11,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::{Growth, NO_ROOM_FOR_RESULT, refusal};
+use super::Growth;
 use crate::hash::KeyHash;
 use crate::store::pool::ResultLimit;
 use crate::store::{Store, StoreError};
@@ -41,7 +41,7 @@ impl ResultRoom {
     #[cold]
     fn grow_to(&mut self, bytes: usize) -> Result<(), StoreError> {
         if self.limit.as_ref().is_some_and(|limit| !limit.grant(bytes - self.bytes)) {
-            return Err(refusal(NO_ROOM_FOR_RESULT));
+            return Err(StoreError::NoRoomForResult);
         }
         self.bytes = bytes;
         Ok(())

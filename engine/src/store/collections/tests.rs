@@ -145,10 +145,13 @@ fn a_cold_collection_keeps_its_kind_and_a_hash_with_deadlines_stays_in_memory() 
     );
     assert!(store.frozen_collection(hash, key).is_some() && store.entries().is_cold(hash, key));
     assert!(!store.set_leaderless(true));
-    assert!(store.value(hash, key, 1).unwrap_err().is_wrong_type() && store.tiers.cool(&mut store.entries, hash, key));
+    assert!(
+        store.value(hash, key, 1).unwrap_err() == StoreError::WrongType
+            && store.tiers.cool(&mut store.entries, hash, key)
+    );
     assert_eq!(store.collection(key, kind, 1).unwrap().unwrap().get(b"field"), Some(field));
     store.write_collection(key, kind, Growth::NONE, 1).unwrap().put(field.until(9));
     assert!(!store.tiers.cool(&mut store.entries, hash, key) && store.entries().cold_bytes() == 0);
     assert!(store.delete(hash, key, 1).unwrap() && store.set_leaderless(true));
-    assert_eq!(store.allows_collections(), Err(refusal(LEADERLESS)));
+    assert_eq!(store.allows_collections(), Err(StoreError::ClusterHasOnlyStrings));
 }

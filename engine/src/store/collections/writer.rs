@@ -7,7 +7,7 @@ mod tests;
 
 use std::ops::{Deref, DerefMut};
 
-use super::{Growth, MAX_CHANGE, TOO_MANY, TOO_MUCH, refusal};
+use super::{Growth, MAX_CHANGE};
 use crate::Millis;
 use crate::backend::{EditSite, FoundEntry};
 use crate::collection::{
@@ -78,14 +78,14 @@ impl Store {
         match growth.bytes {
             0 => self.budget.admit_removal(key),
             1..MAX_CHANGE => self.admit(hash, key, growth.bytes, now),
-            _ => Err(refusal(TOO_MUCH)),
+            _ => Err(StoreError::ChangeTooLong),
         }
     }
 
     /// Opens the collection under a key for edits.
     ///
     /// # Errors
-    /// [`StoreError::wrong_type`], too many elements, and as [`Store::admit_growth`].
+    /// [`StoreError::WrongType`], too many elements, and as [`Store::admit_growth`].
     #[inline]
     pub fn open_collection<'a>(
         &'a mut self,
@@ -130,7 +130,7 @@ impl Store {
         let is_too_long = lent.view(self).len() + growth.elements > MAX_ELEMENTS;
         let open =
             OpenCollection { store: self, key: (hash, key), now, old, expires_at, version: None, lent: Some(lent) };
-        if is_too_long { Err(refusal(TOO_MANY)) } else { Ok(open) }
+        if is_too_long { Err(StoreError::TooManyElements) } else { Ok(open) }
     }
 
     /// The store's draft with the collection that was found, or with an empty one. See [`EditSite`].

@@ -10,17 +10,16 @@ use super::databases::OtherDatabases;
 use super::will_expire;
 use crate::Millis;
 use crate::backend::Backend;
-use crate::database::{Database, is_further, is_marked};
+use crate::database::{Database, is_marked};
 use crate::digest::Digest;
+use crate::facts::DataFact;
 use crate::hash::{KeyHash, ShardId};
 use crate::hlc::Version;
-use crate::journal::FormatFeature;
 use crate::ledger::{is_hidden, is_ledger};
 use crate::record::{Entry, Meta};
 #[cfg(doc)]
 use crate::store::Store;
 use crate::store::{KeyCount, StoredEntries};
-use crate::together::layout;
 
 /// The books of one shard. Only the code of this folder gets them to change.
 #[derive(Debug)]
@@ -192,9 +191,6 @@ impl StoredEntries {
         let (bits, books) = (self.keyspace.shards.bits(), self.books_mut(shard));
         if !is_hidden(key) {
             books.databases.account(key, old, new);
-            if is_further(key) {
-                self.journal().into_iter().for_each(|journal| journal.features.add(FormatFeature::FurtherDatabases));
-            }
             return false;
         }
         old.into_iter().for_each(|old| books.digest.remove(hash, old.version, bits));
@@ -210,15 +206,7 @@ impl StoredEntries {
     /// A shard's copy of the layout has changed.
     pub(super) fn on_layout(&mut self, shard: ShardId) {
         (self.books_mut(shard).layout_floor, self.has_had_layout) = (None, true);
-        let key = layout::key_of(shard);
-        let has_own_groups =
-            self.raw(self.keyspace.locate(&key), &key).is_some_and(|it| layout::has_own_groups(it.value));
-        if let Some(journal) = self.journal() {
-            journal.features.add(FormatFeature::ChangedRules);
-            if has_own_groups {
-                journal.features.add(FormatFeature::OwnGroups);
-            }
-        }
+        self.journal().into_iter().for_each(|journal| journal.facts.add(DataFact::ChangedRules));
         if !self.layout_news.contains(&shard) {
             self.layout_news.push(shard);
         }

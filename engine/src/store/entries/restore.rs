@@ -29,7 +29,7 @@ impl StoredEntries {
                 let hash = self.keyspace.locate(key);
                 self.backend.set_meta(self.shard_of(hash), hash, key, meta)?;
             }
-
+            JournalChange::Edits { .. } => unreachable!("the store restores collections itself"),
             JournalChange::Patch { key, at, bytes, meta } => {
                 let hash = self.keyspace.locate(key);
                 let shard = self.shard_of(hash);

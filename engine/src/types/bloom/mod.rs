@@ -28,6 +28,7 @@ use crate::command::items::{CopiedArguments, array_parts};
 use crate::command::long::{self, ELEMENT_BYTES, STEP_BYTES, WorkMeter, without_pause};
 use crate::command::number::parse_i64;
 use crate::command::{Spec, ahead};
+use crate::store::StoreError;
 use bits::{FilterBits, ItemHashes};
 use header::{FilterHeader, FilterTerms};
 use write::FilterWrite;
@@ -144,7 +145,7 @@ fn insert(ctx: &mut CommandContext<'_>) -> CommandResult {
 fn exists(ctx: &mut CommandContext<'_>, is_single: bool) -> CommandResult {
     let items = &ctx.args[2..];
     let found = match filter(ctx) {
-        Err(CommandFailure::Store(error)) if error.is_wrong_type() => None,
+        Err(CommandFailure::Store(StoreError::WrongType)) => None,
         found => found?,
     };
     if is_single && items[0].len() <= STEP_BYTES {

@@ -21,6 +21,7 @@ use crate::command::elements::integer;
 use crate::command::failure::{CommandFailure, CommandResult};
 use crate::command::items::CopiedArguments;
 use crate::command::long::{self, ELEMENT_BYTES};
+use crate::store::StoreError;
 
 /// Most paths of `JSON.GET`, and their bytes together. They are copied and compared without a pause.
 const MOST_PATHS: usize = 1024;
@@ -162,7 +163,7 @@ pub(super) fn mget(ctx: &mut CommandContext<'_>) -> CommandResult {
     let mut documents: Vec<Option<Collection>> = Vec::with_capacity(keys.len());
     for key in keys {
         let view = match ctx.store.collection(key, Json, ctx.now) {
-            Err(error) if error.is_wrong_type() => None,
+            Err(StoreError::WrongType) => None,
             found => found?,
         };
         meter.allow_argument(key.len());

@@ -19,7 +19,7 @@ const WRONG_TYPE: CommandFailure = CommandFailure::Text("WRONGTYPE Existing key 
 
 /// A refusal of the store, in the words of Redis's module.
 pub(super) fn store_failure(error: StoreError) -> CommandFailure {
-    if error.is_wrong_type() { WRONG_TYPE } else { error.into() }
+    if error == StoreError::WrongType { WRONG_TYPE } else { error.into() }
 }
 
 /// For a path of the old form without a fitting match. `or` is empty, or says what else may be wrong.

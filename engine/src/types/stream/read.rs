@@ -19,10 +19,10 @@ use crate::command::long::{self, ReplyParts, SHORT_WORK, STEP, WorkMeter};
 use crate::command::number::parse_i64;
 use crate::command::{CommandContext, ahead};
 use crate::database::Database;
-use crate::store::observers::arrivals::ArrivedEntry;
+use crate::store::{StoreError, observers::arrivals::ArrivedEntry};
 use crate::stream::{ConsumerGroup, EntryId, PendingEntry, StreamView};
 
-/// The first option in the attempts of a reader that waits at streams. Other nodes know it from cluster version 9 on.
+/// The first option in the attempts of a reader that waits at streams.
 pub(crate) const MARK_OPTION: &[u8] = b"\0mark";
 /// The end of the error of `XREADGROUP` for a missing group.
 pub const IN_XREADGROUP: &str = " in XREADGROUP with GROUP option";
@@ -209,7 +209,7 @@ pub(crate) fn xread(ctx: &mut CommandContext<'_>) -> CommandResult {
     for (key, id) in request.keys.iter().zip(request.ids) {
         let stream = match ctx.store.collection(key, Stream, ctx.now) {
             // For a reader that has waited, a key of another type is as good as none.
-            Err(error) if error.is_wrong_type() && request.mark > Some(0) => None,
+            Err(StoreError::WrongType) if request.mark > Some(0) => None,
             found => found?.map(StreamView),
         };
         let after = match *id {
@@ -451,7 +451,7 @@ fn deliver_removed(
 ) -> Result<Option<ReplyParts>, CommandFailure> {
     let now = ctx.now;
     let stream = match ctx.store.collection(key, Stream, now) {
-        Err(error) if error.is_wrong_type() => None,
+        Err(StoreError::WrongType) => None,
         found => found?.map(StreamView),
     };
     let Some((stream, mut group)) = stream.and_then(|stream| Some((stream, stream.group(name)?))) else {

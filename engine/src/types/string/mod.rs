@@ -26,7 +26,7 @@ use crate::command::number::{Float, parse_i64};
 use crate::command::replay::{SentCommand, StreamChange, WrittenExpiry, number};
 use crate::command::{CommandContext, Spec};
 use crate::reply::Reply;
-use crate::store::CopiedString;
+use crate::store::{CopiedString, StoreError};
 use compare::ValueCondition;
 pub(crate) use rows::ROWS;
 
@@ -196,7 +196,7 @@ pub(super) fn mget(ctx: &mut CommandContext<'_>) {
         let hash = ctx.store.locate(key);
         match ctx.store.value(hash, key, ctx.now) {
             Ok(value) => bulk_or_null(ctx.out, value),
-            Err(error) if error.is_wrong_type() => ctx.out.null(),
+            Err(StoreError::WrongType) => ctx.out.null(),
             Err(error) => ctx.out.error(&error.to_string()),
         }
     }

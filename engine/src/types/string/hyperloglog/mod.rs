@@ -23,7 +23,7 @@ use format::{DenseRegister, EMPTY, HllRegisters, REGISTERS};
 fn read<'s>(store: &'s mut Store, key: &[u8], now: Millis) -> Result<Option<&'s [u8]>, CommandFailure> {
     let hash = store.locate(key);
     if store.kind_of(hash, key, now).is_some() {
-        return Err(StoreError::wrong_type().into());
+        return Err(StoreError::WrongType.into());
     }
     store.get(hash, key, now).map(|entry| format::check(entry.value)).transpose()
 }

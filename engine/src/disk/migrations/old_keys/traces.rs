@@ -20,7 +20,7 @@ use crate::cold::{ColdPlace, ColdShape};
 use crate::database::{Database, KeyGroup, MARK_LEN, is_further};
 use crate::hash::{KeyHash, Keyspace, hash_tag};
 use crate::hlc::Hlc;
-use crate::journal::{JournalChange, OF_COLLECTION};
+use crate::journal::JournalChange;
 use crate::record::{MAX_KEY_LEN, Meta};
 
 /// Whether a client can name the entry with this inner key. A directory of the first release has no groups, and no
@@ -313,7 +313,7 @@ fn apply(slot: &mut Option<TracedEntry>, change: JournalChange<'_>, origin: Reco
     match (change, slot.as_mut()) {
         (JournalChange::Put { value, meta, .. }, _) => *slot = entry(None, value, meta),
         // The first release had no collections, so none moves. It only matters that the key is taken.
-        (JournalChange::Patch { at: OF_COLLECTION, meta, .. }, _) => *slot = entry(None, &[], meta),
+        (JournalChange::Edits { meta, .. }, _) => *slot = entry(None, &[], meta),
         (JournalChange::Cold { key, len, meta, place }, _) => {
             *slot = entry(Some((key.to_vec(), ColdShape::of(len).len, place)), &[], meta);
         }

@@ -1,5 +1,5 @@
 //! Keys of the first release that begin with `0xFF`. That release had no databases and stored such a key as it is;
-//! today the same bytes name a database ([`crate::database`]). Only directories without `by_slots` can have them, but
+//! today the same bytes name a database ([`crate::database`]). Only directories without slots can have them, but
 //! later releases write to those, too.
 //!
 //! - **Certain**: no later release can have written the key. Either no client can name it, or its record is **stray**:
@@ -31,16 +31,17 @@ use std::path::Path;
 use std::sync::{Arc, PoisonError};
 
 use self::traces::{KeyTraces, RecordOrigin, RecordReaders, TracedEntry, can_move, is_reachable, old_shard};
-use super::cold::cold_values;
-use super::names::{FileKind, Name, Newest};
-use super::read::{CountedShards, replay, shard_of};
-use super::{DataDirectory, DiskError, HEAD, LIST, backup, device, number_in, reopen, write_whole};
 use crate::Millis;
 use crate::cold::ColdValues;
 use crate::database::{KeyGroup, is_further, is_marked};
+use crate::disk::cold::cold_values;
+use crate::disk::names::{FileKind, Name, Newest};
+use crate::disk::read::{CountedShards, replay, shard_of};
+use crate::disk::{DataDirectory, DiskError, HEAD, LIST, backup, device, number_in, reopen, write_whole};
 use crate::hash::{KeyHash, Keyspace, ShardId};
 use crate::hlc::Hlc;
 use crate::journal::{FRAME_HEAD, JournalChange, JournalFrame};
+use crate::migrations::MARK_PREFIX;
 use crate::store::Store;
 
 /// Bytes of records after which a frame ends.
@@ -83,14 +84,12 @@ struct KeyMarks {
 }
 
 impl KeyMarks {
-    const PREFIX: &str = "old_keys_";
-
     fn read(place: &DataDirectory) -> Result<KeyMarks, DiskError> {
         if place.keyspace.by_slots {
             return Ok(KeyMarks { until: Some(Hlc::ZERO), migrated: Some(Hlc::ZERO), decided: Some(Hlc::ZERO) });
         }
         let text = place.layout_text()?;
-        let mark = |name| number_in(&text, &format!("{}{name}", KeyMarks::PREFIX)).map(Hlc);
+        let mark = |name| number_in(&text, &format!("{MARK_PREFIX}{name}")).map(Hlc);
         Ok(KeyMarks { until: mark("until"), migrated: mark("migrated"), decided: mark("decided") })
     }
 
@@ -99,10 +98,10 @@ impl KeyMarks {
         let mut text = String::new();
         for (name, mark) in [("until", self.until), ("migrated", self.migrated), ("decided", self.decided)] {
             if let Some(Hlc(mark)) = mark {
-                writeln!(text, "{}{name} = {mark}", KeyMarks::PREFIX).expect("a String takes everything");
+                writeln!(text, "{MARK_PREFIX}{name} = {mark}").expect("a String takes everything");
             }
         }
-        text.extend(place.layout_text()?.split_inclusive('\n').filter(|line| !line.starts_with(KeyMarks::PREFIX)));
+        text.extend(place.layout_text()?.split_inclusive('\n').filter(|line| !line.starts_with(MARK_PREFIX)));
         write_whole(&place.dir.join("layout"), &text)
     }
 }
@@ -113,6 +112,7 @@ fn marked<'a>(change: &JournalChange<'a>) -> Option<(&'a [u8], Option<Hlc>)> {
         JournalChange::Put { key, meta, .. }
         | JournalChange::Meta { key, meta }
         | JournalChange::Patch { key, meta, .. }
+        | JournalChange::Edits { key, meta, .. }
         | JournalChange::Cold { key, meta, .. } => (key, Some(meta.version.hlc)),
         JournalChange::Remove { key } => (key, None),
         JournalChange::Clear { .. } | JournalChange::End { .. } | JournalChange::After { .. } => return None,
@@ -121,7 +121,7 @@ fn marked<'a>(change: &JournalChange<'a>) -> Option<(&'a [u8], Option<Hlc>)> {
 }
 
 /// Tells which records are stray. There are none once the certain keys have moved.
-pub(super) struct StrayRecords {
+pub(in crate::disk) struct StrayRecords {
     keyspace: Keyspace,
     is_migrated: bool,
     /// The files that later releases wrote, in order. A restored backup has no list, so there may be more.
@@ -129,14 +129,14 @@ pub(super) struct StrayRecords {
 }
 
 impl StrayRecords {
-    pub(super) fn of(place: &DataDirectory) -> Result<StrayRecords, DiskError> {
+    pub(in crate::disk) fn of(place: &DataDirectory) -> Result<StrayRecords, DiskError> {
         let list = place.listed.lock().unwrap_or_else(PoisonError::into_inner);
         let listed = list.files().map(|(name, _)| name).collect();
         Ok(StrayRecords { keyspace: place.keyspace, is_migrated: KeyMarks::read(place)?.migrated.is_some(), listed })
     }
 
     /// Whether a change in a file that counts for `shards` is stray.
-    pub(super) fn has(&self, name: &Name, shards: &CountedShards, change: &JournalChange<'_>) -> bool {
+    pub(in crate::disk) fn has(&self, name: &Name, shards: &CountedShards, change: &JournalChange<'_>) -> bool {
         let readers = marked(change).map(|(key, _)| self.readers(name, shards, key));
         readers.is_some_and(|readers| readers.first && !readers.node)
     }
@@ -365,13 +365,13 @@ pub fn convert_keys(dir: &Path, before: Option<Millis>, writes: bool) -> Result<
 }
 
 /// Moves the certain keys in a store with all entries of a directory, and changes no file.
-pub(super) fn migrate_in(place: &Arc<DataDirectory>, store: &mut Store) -> Result<(), DiskError> {
+pub(in crate::disk) fn move_keys_in(place: &Arc<DataDirectory>, store: &mut Store) -> Result<(), DiskError> {
     let Some(plan) = KeyPlan::new(place, None)? else { return Ok(()) };
     plan.records(place, |change| store.restore(change).map_err(io::Error::other)).map(drop)
 }
 
 /// Notes that the logs lose what was written after a moment, and with it later moves.
-pub(super) fn cut_back(place: &DataDirectory, until: Millis) -> Result<(), DiskError> {
+pub(in crate::disk) fn forget_moves_after(place: &DataDirectory, until: Millis) -> Result<(), DiskError> {
     let found = KeyMarks::read(place)?;
     let kept = |mark: Option<Hlc>| mark.filter(|mark| mark.millis() <= until);
     let marks = KeyMarks { migrated: kept(found.migrated), decided: kept(found.decided), ..found };

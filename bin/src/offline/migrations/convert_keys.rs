@@ -1,5 +1,5 @@
 //! `gridkv-node convert-keys`: shows the keys that the first release may have stored with `0xFF` in front, and moves
-//! them to database 0 or leaves them for good. The work is in `engine/src/disk/old_keys/`.
+//! them to database 0 or leaves them for good. The work is in `engine/src/disk/migrations/old_keys/`.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -8,13 +8,13 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use clap::{Arg, ArgMatches, Command};
 use gridkv_engine::Millis;
 use gridkv_engine::database::Database;
-use gridkv_engine::disk::{self, KeyReport, OldKey};
+use gridkv_engine::disk::migrations::{KeyReport, OldKey, convert_keys};
 
-use super::{data_of, millis, parse_time, refused, written};
 use crate::flag::flag;
+use crate::offline::{data_of, millis, parse_time, refused, written};
 use crate::refusal::Refusal;
 
-pub(super) const NAME: &str = "convert-keys";
+pub(crate) const NAME: &str = "convert-keys";
 /// Keys that are listed without `--all`.
 const LISTED: usize = 20;
 
@@ -28,7 +28,7 @@ pub(crate) struct KeyDecision {
 }
 
 impl KeyDecision {
-    pub(super) fn of(matches: &ArgMatches) -> KeyDecision {
+    pub(crate) fn of(matches: &ArgMatches) -> KeyDecision {
         let keeps = matches.get_flag("keep");
         let before = if keeps { Some(0) } else { matches.get_one::<SystemTime>("before").copied().map(millis) };
         KeyDecision { before, writes: keeps || matches.get_flag("yes"), lists_all: matches.get_flag("all") }
@@ -36,7 +36,7 @@ impl KeyDecision {
 }
 
 /// Defines the command line, but for the directory.
-pub(super) fn command() -> Command {
+pub(crate) fn command() -> Command {
     let before = Arg::new("before").long("before").value_name("TIME").value_parser(parse_time);
     Command::new(NAME)
         .about("Shows or converts a stopped node's keys that the first release stored with the byte 0xFF in front")
@@ -50,12 +50,12 @@ pub(super) fn command() -> Command {
 }
 
 /// Returns the text to print.
-pub(super) fn run(dir: &Path, decision: KeyDecision) -> Result<String, Refusal> {
+pub(crate) fn run(dir: &Path, decision: KeyDecision) -> Result<String, Refusal> {
     if let Some(before) = decision.before.filter(|before| *before > millis(SystemTime::now())) {
         let message = format!("--before {} is in the future; nothing was changed", written(before));
         return Err(Refusal::new(message).with_hint("give the time of the upgrade in UTC, or with its offset: +01:00"));
     }
-    let report = disk::convert_keys(&data_of(dir), decision.before, decision.writes).map_err(refused)?;
+    let report = convert_keys(&data_of(dir), decision.before, decision.writes).map_err(refused)?;
     Ok(describe(&report, decision))
 }
 
