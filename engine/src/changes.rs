@@ -106,7 +106,6 @@ impl<W: SharedWord> ChangeTable<W> {
     }
 
     /// The same, without regard to the writes that are posted.
-    #[doc(hidden)]
     #[inline(always)]
     pub fn counted(&self, hash: KeyHash) -> ChangeStamp {
         // In this order: whoever sees a counter that has wrapped also sees the generation that began before.
@@ -121,14 +120,12 @@ impl<W: SharedWord> ChangeTable<W> {
         self.summary.eviction_round.load(Ordering::Relaxed)
     }
 
-    #[doc(hidden)]
     #[inline(always)]
     pub fn board(&self) -> Option<&PostBoard> {
         self.summary.board.get()
     }
 
     /// Gives it a board, unless it has one.
-    #[doc(hidden)]
     pub fn add_board(&self, make: impl FnOnce() -> PostBoard) -> &PostBoard {
         self.summary.board.get_or_init(make)
     }

@@ -108,7 +108,6 @@ pub(crate) fn is_further(inner: &[u8]) -> bool {
 }
 
 /// A set of databases.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DatabaseSet(pub [u8; 32]);
 

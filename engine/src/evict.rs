@@ -41,7 +41,6 @@ const MUCH_OLDER_QUARTERS: u64 = 5;
 const LEAST_DIFFERENCE_MS: Millis = 500;
 
 /// Whether the first of two *horizons* is much older: the times at which the keys that two stores evict were written.
-#[doc(hidden)]
 pub fn is_much_older(first: Millis, second: Millis, now: Millis) -> bool {
     let [first, second] = [first, second].map(|horizon| now.saturating_sub(horizon));
     first >= second + LEAST_DIFFERENCE_MS && first / MUCH_OLDER_QUARTERS >= second / 4

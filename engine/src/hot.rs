@@ -144,7 +144,6 @@ pub struct KeyHeat {
     /// The sets, one after the other. Empty until the first sample, and when all is forgotten.
     counters: Vec<HeatCounter>,
     /// It gets the samples, too.
-    #[doc(hidden)]
     pub uses: UseSamples,
 }
 
@@ -368,7 +367,6 @@ fn first_of_set(hash: KeyHash) -> usize {
 }
 
 /// The next random number of the whole range (splitmix64).
-#[doc(hidden)]
 #[inline]
 pub fn splitmix(state: &mut u64) -> u64 {
     *state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);

@@ -39,7 +39,6 @@ use crate::facts::{DataFact, SharedFacts};
 use crate::hash::ShardId;
 use crate::hlc::{Hlc, Version};
 use crate::journal_waits::JournalWaits;
-#[doc(hidden)]
 pub use crate::journal_waits::{AwaitedEnds, FrameMark};
 use crate::kind::CollectionKind;
 use crate::record::{MAX_KEY_LEN, MAX_VALUE_LEN, Meta, prefetch_behind};
@@ -249,7 +248,6 @@ pub struct Changes<'a>(&'a [u8]);
 
 /// What a replicated log says about one of its shards, between the changes of a frame. It changes no entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct ShardNote<'a> {
     pub shard: ShardId,
     /// The note, and the rest of its frame: a note may be about the changes that follow it.
@@ -260,7 +258,6 @@ pub struct ShardNote<'a> {
 
 /// The changes of a frame on disk. Notes are passed over, unless [`FrameChanges::next_note`] takes them.
 #[derive(Clone, Debug)]
-#[doc(hidden)]
 pub struct FrameChanges<'a>(Changes<'a>);
 
 impl<'a> FrameChanges<'a> {
@@ -295,7 +292,6 @@ impl<'a> Changes<'a> {
     }
 
     /// The bytes of the records that are left.
-    #[doc(hidden)]
     pub fn rest(&self) -> &'a [u8] {
         self.0
     }
@@ -486,7 +482,6 @@ impl Journal {
     /// As [`Journal::take`], at the end of a turn, for a log of that `length`. `append` is also told whether output
     /// will wait for the records, and returns the log's new length.
     #[inline]
-    #[doc(hidden)]
     pub fn end_turn(&mut self, length: u64, append: impl FnOnce(&mut Vec<u8>, bool) -> u64) -> AwaitedEnds {
         let ends = self.waits.end_turn(length, self.records.len(), |is_awaited| append(&mut self.records, is_awaited));
         self.records.clear();
@@ -522,7 +517,6 @@ impl Journal {
 
     /// Sets whether a replicated log says what is kept, with [`Journal::note_log`]. The backend's own changes are left
     /// out then, and a frame ends only behind a note or a turn, so no record of that log is split.
-    #[doc(hidden)]
     pub fn follow_log(&mut self, follows: bool) {
         self.follows_log = follows;
         self.take_own_changes(false);
@@ -535,7 +529,6 @@ impl Journal {
 
     /// Adds a note that consists of these parts, and behind it `changes`, which must be whole records.
     #[inline]
-    #[doc(hidden)]
     pub fn note_log(&mut self, shard: ShardId, parts: &[&[u8]], changes: &[u8]) {
         if self.spill.is_none() {
             return;
@@ -552,7 +545,6 @@ impl Journal {
     }
 
     /// As [`Journal::note_log`], for a note that output waits for only after [`Journal::await_frame`].
-    #[doc(hidden)]
     pub fn note_ahead(&mut self, shard: ShardId, parts: &[&[u8]]) -> FrameMark {
         let before = self.records.len();
         self.note_log(shard, parts, &[]);
@@ -560,13 +552,11 @@ impl Journal {
     }
 
     /// Has the output of this turn wait for a note that was written ahead.
-    #[doc(hidden)]
     pub fn await_frame(&mut self, mark: FrameMark) {
         self.waits.need(mark);
     }
 
     /// As [`Journal::note_log`], for a record that an earlier note has, too. No output waits for this one.
-    #[doc(hidden)]
     pub fn note_again(&mut self, shard: ShardId, parts: &[&[u8]], changes: &[u8]) {
         let before = self.records.len();
         self.note_log(shard, parts, changes);
@@ -575,7 +565,6 @@ impl Journal {
 
     /// Begins or ends changes that must stay in one frame, so that a crash leaves all of them or none. Calls nest.
     #[inline]
-    #[doc(hidden)]
     pub fn keep_unsplit(&mut self, is_unsplit: bool) {
         if is_unsplit && self.records.len() >= MUCH && !self.follows_log {
             self.spill();

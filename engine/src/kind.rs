@@ -23,7 +23,6 @@ pub(crate) const IN_THE_VALUE: u8 = 7;
 
 /// What the elements of a kind consist of, and how they are found. Storage, logs and the feed need no more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum ElementShape {
     /// Distinct names with values.
     Fields = 1,

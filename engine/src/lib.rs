@@ -41,12 +41,9 @@
 
 mod arena;
 pub mod backend;
-#[doc(hidden)]
 pub mod buffer;
-#[doc(hidden)]
 pub mod capture;
 pub mod changes;
-#[doc(hidden)]
 pub mod coding;
 pub mod cold;
 pub mod collection;
@@ -64,31 +61,25 @@ mod integer;
 pub mod journal;
 mod journal_waits;
 /// JSON documents, for code outside their commands.
-#[doc(hidden)]
 pub mod json {
     pub use crate::types::json::{JsonPath, fill_draft, select, text, text_after};
 }
 mod kind;
-#[doc(hidden)]
 pub mod ledger;
 mod lines;
 mod migrations;
-#[doc(hidden)]
 pub mod posts;
-#[doc(hidden)]
 pub mod primary_cores;
 pub mod rdb;
 pub mod record;
 pub mod reply;
 pub mod resp;
 pub mod store;
-#[doc(hidden)]
 mod stream;
 pub mod system;
 mod table;
 pub mod together;
 mod types;
-#[doc(hidden)]
 pub mod uses;
 mod work;
 

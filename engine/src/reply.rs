@@ -13,20 +13,17 @@ use crate::collection::KeptView;
 use crate::work::STEP_BYTES;
 
 /// The error for a command that may not [spend](Reply::spend) more.
-#[doc(hidden)]
 pub const TOO_MANY_STEPS: &str = "ERR this command, with those before it in its transaction or packet, would work on \
      more than 8 million elements while other clients wait; it has changed nothing: send it without MULTI and alone, \
      or ask for less";
 
 /// The error of an `LCS` whose table would be too large.
-#[doc(hidden)]
 pub const LCS_TOO_LONG: &str = "ERR String too long for LCS: the lengths' product is limited to 16777216";
 
 /// Writes the next part of a reply, a hundred elements or so. Returns whether there is more.
 pub(crate) type ReplyParts = Box<dyn FnMut(&mut dyn Reply) -> bool + Send>;
 
 /// The rest of a reply. It owns frozen views, so any thread may write it, at any time.
-#[doc(hidden)]
 pub struct LongReply {
     /// Never locked: it only lets a batch of replies be `Sync`.
     parts: Mutex<ReplyParts>,
@@ -99,7 +96,6 @@ type PartsWriter<'a> = dyn FnMut(&mut dyn Reply) + 'a;
 
 /// Turns parts of a reply into the bytes of a protocol, for a receiver that needs the whole reply at once.
 #[derive(Clone, Copy, Debug)]
-#[doc(hidden)]
 pub struct ReplyEncoder {
     /// As [`Reply::is_resp3`] of that receiver.
     pub is_resp3: bool,
@@ -109,7 +105,6 @@ pub struct ReplyEncoder {
 
 /// Whether a receiver wants more of a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum ReplyPressure {
     /// It does.
     None,
@@ -159,39 +154,33 @@ pub trait Reply {
         }
     }
 
-    #[doc(hidden)]
     fn pressure(&self) -> ReplyPressure {
         ReplyPressure::None
     }
 
     /// Counts steps of work that holds the core, each of a hundred elements or so. Returns whether more is allowed.
-    #[doc(hidden)]
     fn spend(&mut self, _steps: usize) -> bool {
         true
     }
 
     /// Takes the rest of the reply to write it later, or gives it back.
-    #[doc(hidden)]
     fn take_rest(&mut self, rest: LongReply) -> Option<LongReply> {
         Some(rest)
     }
 
     /// Takes parts that a [`ReplyEncoder`] of its protocol has written. Returns false if it takes no bytes at all.
-    #[doc(hidden)]
     fn encoded(&mut self, _bytes: &[u8]) -> bool {
         false
     }
 
     /// Takes the part of a byte string of `len` bytes that begins `at` an offset. The parts come in order, and none is
     /// empty. Returns false if it takes only whole strings.
-    #[doc(hidden)]
     fn bulk_part(&mut self, _len: usize, _at: usize, _part: &[u8]) -> bool {
         false
     }
 
     /// The vector to which it appends RESP, so that a long reply can go on in touched pages. It does not count what
     /// is written there.
-    #[doc(hidden)]
     fn buffer(&mut self) -> Option<&mut Vec<u8>> {
         None
     }

@@ -25,7 +25,6 @@ const BYTES_PER_STEP: usize = 1024;
 
 /// A page of the allocator, whose blocks have one size.
 #[derive(Clone, Copy, Debug)]
-#[doc(hidden)]
 pub struct AllocatorPage {
     /// The address of its first block.
     pub start: usize,
@@ -47,7 +46,6 @@ pub(crate) struct RelocationCursor {
 }
 
 #[derive(Debug)]
-#[doc(hidden)]
 pub struct Relocation {
     /// Sorted.
     vacated: Vec<Range<usize>>,

@@ -164,7 +164,6 @@ fn encoding(work: WriteComputation, encoder: ReplyEncoder, mut room: Option<Resu
     })
 }
 
-#[doc(hidden)]
 impl Spec {
     /// A longer request may need preparation even in a store without large collections.
     pub const SHORT_PAYLOAD: usize = 32 << 10;

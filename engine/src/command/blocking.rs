@@ -21,12 +21,10 @@ use crate::stream::StreamView;
 use crate::together::TogetherRules;
 use crate::types::stream;
 
-#[doc(hidden)]
 pub use crate::types::stream::IN_XREADGROUP;
 
 /// Whether a command is an attempt of a reader that waits at streams. Only the store that has added an entry can still
 /// have it once it is removed.
-#[doc(hidden)]
 pub fn asks_for_arrivals(spec: &Spec, args: &[&[u8]]) -> bool {
     spec.group == "stream" && args.get(1) == Some(&stream::MARK_OPTION)
 }
@@ -183,7 +181,6 @@ impl BlockingCommand {
     }
 
     /// The same, with which a reader that waits also gets entries that have come and gone since its last attempt.
-    #[doc(hidden)]
     pub fn marked_attempt(&self, keys: Range<usize>, is_first: bool) -> Vec<Cow<'_, [u8]>> {
         let mut words = self.attempt(keys.clone(), is_first);
         if let Some(mark) = self.marks.get(keys.start).filter(|_| self.timeout_ms.is_some()) {
@@ -193,13 +190,11 @@ impl BlockingCommand {
     }
 
     /// Takes the number that such an attempt has set when it found nothing.
-    #[doc(hidden)]
     pub fn set_mark(&self, keys: Range<usize>, mark: i64) {
         self.marks.get(keys).into_iter().flatten().for_each(|known| known.store(mark, Relaxed));
     }
 
     /// For a read as a group: a command that changes nothing, and fails if a key lacks that group.
-    #[doc(hidden)]
     pub fn question_for_group(&self, key: usize) -> Option<[&[u8]; 6]> {
         let AwaitedElements::Undelivered(group) = &self.awaits else { return None };
         Some([b"xpending", &self.keys()[key], group, b"-", b"+", b"0"])

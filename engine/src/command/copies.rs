@@ -18,7 +18,6 @@ fn short(arg: &&[u8]) -> usize {
     if arg.len() < LONG { arg.len() + size_of::<u32>() } else { 0 }
 }
 
-#[doc(hidden)]
 impl Spec {
     /// Whether [`Spec::prepare_copies`] may find any.
     #[inline]

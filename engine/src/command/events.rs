@@ -23,7 +23,6 @@ impl CommandContext<'_> {
 
 impl Spec {
     /// Calls `run`, which runs this command on a store that notes events, and names them.
-    #[doc(hidden)]
     pub fn with_events<T>(
         &self,
         args: &[&[u8]],

@@ -100,7 +100,6 @@ const fn category_of_type(group: &str) -> &'static str {
 
 impl super::Spec {
     /// Whether it belongs to a type that Redis has in a module. Its work may be many times the size of its values.
-    #[doc(hidden)]
     pub fn is_of_module(&self) -> bool {
         !category_of_type(self.group).is_empty()
     }
@@ -124,7 +123,6 @@ impl Flags {
     /// Allowed before authentication.
     pub const NO_AUTH: Flags = Flags::of("no_auth");
     /// Left out of the slow log.
-    #[doc(hidden)]
     pub const SKIP_SLOWLOG: Flags = Flags::of("skip_commandlog");
     /// Not allowed in a script.
     pub const NO_SCRIPT: Flags = Flags::of("noscript");

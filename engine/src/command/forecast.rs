@@ -50,7 +50,6 @@ pub(crate) type KeyLengths<'a> = &'a mut dyn FnMut(usize) -> usize;
 /// Corrects the forecast of a row for these arguments, whose number is right.
 pub(crate) type Forecaster = fn(&mut CommandForecast, &[&[u8]], KeyLengths<'_>);
 
-#[doc(hidden)]
 impl Spec {
     #[inline]
     pub fn forecast(&self, args: &[&[u8]], length: KeyLengths<'_>) -> CommandForecast {

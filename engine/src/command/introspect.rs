@@ -309,13 +309,11 @@ fn keys(line: &[&[u8]], flags: bool, out: &mut dyn Reply) {
 }
 
 /// The names and versions of the modules of Redis whose commands GridKV has. Libraries look for them.
-#[doc(hidden)]
 pub fn modules() -> impl Iterator<Item = (&'static str, u32)> + Clone {
     crate::collection::CollectionKind::EVERY.iter().filter_map(|kind| kind.module()).chain([("search", 80_000)])
 }
 
 /// The reply to `MODULE LIST`, which `HELLO` has, too.
-#[doc(hidden)]
 pub fn list_modules(out: &mut dyn Reply) {
     out.array(modules().count());
     for (name, version) in modules() {

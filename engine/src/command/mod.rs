@@ -16,7 +16,6 @@
 
 mod absent;
 pub(crate) mod ahead;
-#[doc(hidden)]
 pub mod blocking;
 mod copies;
 #[cfg(test)]
@@ -31,7 +30,6 @@ pub(crate) mod expire;
 pub(crate) mod failure;
 mod find;
 pub(crate) mod flags;
-#[doc(hidden)]
 pub mod forecast;
 pub mod glob;
 mod grisu;
@@ -45,7 +43,6 @@ pub mod number;
 mod parts;
 mod property;
 pub(crate) mod ranking;
-#[doc(hidden)]
 pub mod replay;
 pub mod rights;
 pub(crate) mod row;
@@ -78,30 +75,22 @@ pub use crate::types::string::hyperloglog::test_hyperloglog;
 pub use find::lookup;
 pub use flags::{Categories, Flags};
 pub use keys::accepts_flush;
-#[doc(hidden)]
 pub use property::Property;
-#[doc(hidden)]
 pub use script::{AtomicRole, script_keys};
-#[doc(hidden)]
 pub use sort_patterns::{PatternKey, PatternReader, PatternValueSink};
-#[doc(hidden)]
 pub use table::VERSION_OF_ALL;
 
 /// Index of a command in the table: small, dense, the same in every build of one version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct CommandId(pub u16);
 
-#[doc(hidden)]
 impl CommandId {
     pub const GET: CommandId = CommandId::of("get");
     pub const SET: CommandId = CommandId::of("set");
     pub const DEL: CommandId = CommandId::of("del");
     pub const EXEC: CommandId = CommandId::of("exec");
-    #[doc(hidden)]
     pub const INCRBY: CommandId = CommandId::of("incrby");
-    #[doc(hidden)]
     pub const DECRBY: CommandId = CommandId::of("decrby");
-    #[doc(hidden)]
     pub const DELIFEQ: CommandId = CommandId::of("delifeq");
 
     const fn of(name: &str) -> CommandId {
@@ -271,7 +260,6 @@ impl Spec {
     }
 
     /// Whether it may wait for a change of its keys. `WAIT` has the flag `blocking` too, but waits for replicas.
-    #[doc(hidden)]
     #[inline]
     pub fn awaits_keys(&self) -> bool {
         self.flags.contains(Flags::BLOCKING) && self.first_key != 0
@@ -332,14 +320,12 @@ impl Spec {
     }
 
     #[inline]
-    #[doc(hidden)]
     pub fn has_patterns(&self) -> bool {
         self.layout == KeyLayout::Sort
     }
 }
 
 /// The error for a [novelty](Spec::novelty).
-#[doc(hidden)]
 pub fn novelty_refusal((name, needed): (&str, u16)) -> String {
     format!(
         "ERR '{name}' needs cluster version {needed}; nothing was done: upgrade all nodes, then run \
@@ -347,7 +333,6 @@ pub fn novelty_refusal((name, needed): (&str, u16)) -> String {
     )
 }
 
-#[doc(hidden)]
 impl Spec {
     /// Whether its reply may show elements of collections, so that the length is not known before.
     #[inline]

@@ -108,7 +108,6 @@ impl Property {
     }
 }
 
-#[doc(hidden)]
 impl Spec {
     /// Whether its row names this property.
     #[inline]

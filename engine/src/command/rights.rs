@@ -554,7 +554,6 @@ impl Rights {
     ///
     /// # Errors
     /// Why not. A database that the user lacks counts as [`RightsDenial::Command`].
-    #[doc(hidden)]
     pub fn check_in(&self, selected: (Database, usize), spec: &Spec, args: &[&[u8]]) -> Result<(), RightsDenial> {
         let mut reason = RightsDenial::Command;
         for selector in self.selectors.iter().filter(|selector| selector.has_databases(selected, spec, args)) {
@@ -567,7 +566,6 @@ impl Rights {
     }
 
     /// Whether the user could run this command line if rules about databases did not count.
-    #[doc(hidden)]
     pub fn allows_somewhere(&self, spec: &Spec, args: &[&[u8]]) -> bool {
         self.selectors.iter().any(|selector| selector.check(spec, args).is_ok())
     }
@@ -586,7 +584,6 @@ impl Rights {
     }
 
     /// Whether one selector allows this command line, and reading every key of every database.
-    #[doc(hidden)]
     pub fn may_read_all(&self, spec: &Spec, args: &[&[u8]]) -> bool {
         // A pattern with a beginning admits all keys that begin so.
         let admits_all = |pattern: &KeyPattern| pattern.begin.is_some() && pattern.admits(b"", first_word(b""), READS);
@@ -597,7 +594,6 @@ impl Rights {
 
     /// Whether one selector allows this command line, and reading all keys of the first database that begin with one of
     /// these prefixes. If the command `deletes` them, it must also allow to write them.
-    #[doc(hidden)]
     pub fn may_use_prefixes(&self, (spec, args): (&Spec, &[&[u8]]), prefixes: &[Vec<u8>], deletes: bool) -> bool {
         let access = if deletes { READS | WRITES } else { READS };
         self.selectors.iter().any(|selector| {
@@ -635,13 +631,11 @@ impl Rights {
     }
 
     /// Whether the user may stay subscribed to a channel or a pattern.
-    #[doc(hidden)]
     pub fn has_channel(&self, name: &[u8], is_pattern: bool) -> bool {
         self.selectors.iter().any(|selector| selector.admits_channel(name, is_pattern))
     }
 
     /// Whether no command line can be refused: it [is unlimited](Rights::is_unlimited), and so are its channels.
-    #[doc(hidden)]
     pub fn needs_no_check(&self) -> bool {
         self.is_unlimited() && self.selectors.iter().all(|selector| selector.all_channels)
     }

@@ -98,13 +98,11 @@ pub fn parse_cursor(text: &[u8]) -> Result<KeyHash, &'static str> {
 }
 
 /// The position of a long cursor; `None` if the number has more than 53 bits.
-#[doc(hidden)]
 pub fn of_long_cursor(number: u64) -> Option<KeyHash> {
     number.checked_mul(1 << BELOW_LONG_CURSOR).map(KeyHash)
 }
 
 /// The long cursor of a position.
-#[doc(hidden)]
 pub fn long_cursor(position: KeyHash) -> u64 {
     position.0 >> BELOW_LONG_CURSOR
 }

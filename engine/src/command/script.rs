@@ -9,7 +9,6 @@ use super::{KeyLayout, Property, Route, Spec};
 
 /// How a command takes part in atomic work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum AtomicRole {
     /// The session answers it.
     Session,
@@ -25,7 +24,6 @@ pub enum AtomicRole {
     Apart,
 }
 
-#[doc(hidden)]
 impl Spec {
     #[inline]
     pub fn atomic_role(&self) -> AtomicRole {
@@ -44,7 +42,6 @@ impl Spec {
 ///
 /// # Errors
 /// Redis's error text.
-#[doc(hidden)]
 pub fn script_keys<A: AsRef<[u8]>>(args: &[A]) -> Result<Range<usize>, &'static str> {
     let count = args.get(2).and_then(|count| parse_i64(count.as_ref()));
     let is_function = args[0].as_ref().first().is_some_and(|first| first.eq_ignore_ascii_case(&b'f'));

@@ -92,7 +92,6 @@ pub(super) fn sort_ro(ctx: &mut CommandContext<'_>) -> CommandResult {
     run(ctx, false, PatternSource::OwnShard)
 }
 
-#[doc(hidden)]
 impl Spec {
     /// For a `SORT` whose `BY` asks for no order: the same in the order of the bytes. A script gets a set like that.
     pub fn in_order_of_bytes<'a>(&self, args: &[&'a [u8]]) -> Option<Vec<&'a [u8]>> {

@@ -84,7 +84,6 @@ impl<'a> SortPattern<'a> {
     }
 }
 
-#[doc(hidden)]
 impl Spec {
     /// Whether a pattern of this command may name a key outside the shard of its first key, which is an inner key.
     #[inline(always)]

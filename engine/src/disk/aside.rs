@@ -19,7 +19,6 @@ const UNFINISHED: &str = "damaged.moving";
 /// The file in it with the cluster's count of losses when its first files came.
 const LOSSES: &str = "losses";
 
-#[doc(hidden)]
 impl DataDirectory {
     /// Moves all data files of a directory that no node uses into a folder, and returns that. If files of an
     /// earlier call are still there, it is a numbered folder among them.

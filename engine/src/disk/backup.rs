@@ -149,13 +149,11 @@ impl DataDirectory {
     ///
     /// # Errors
     /// [`DiskError`] if there is none of that name, or it cannot be removed.
-    #[doc(hidden)]
     pub fn remove_backup(&self, name: &str) -> Result<(), DiskError> {
         remove(&self.dir.join(FOLDER).join(name))
     }
 
     /// When the newest backup of any name was made; 0 if there is none.
-    #[doc(hidden)]
     pub fn newest_backup(&self) -> Millis {
         let made = |path: &PathBuf| number_in(&fs::read_to_string(path.join(LIST)).ok()?, "made");
         self.backups("").unwrap_or_default().iter().filter_map(made).max().unwrap_or(0)

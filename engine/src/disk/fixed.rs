@@ -26,7 +26,6 @@ const LONG_LOG: u64 = if cfg!(test) { 1 << 10 } else { 16 << 20 };
 #[derive(Debug)]
 pub struct NextLog(OpenLog);
 
-#[doc(hidden)]
 impl Log {
     /// If the log is long: work for another thread that makes its successor. No snapshot may run until
     /// [`Log::go_on_in`].
@@ -68,7 +67,6 @@ impl DataDirectory {
     ///
     /// # Errors
     /// [`DiskError`]; the backup is whole without them.
-    #[doc(hidden)]
     pub fn add_tails(&self, backup: &Path, cuts: &[LogCut], later: &[LogCut]) -> Result<(), DiskError> {
         for (cut, later) in cuts.iter().zip(later) {
             let (from, to) = (self.path(&cut.name), backup.join(cut.name.to_string()));

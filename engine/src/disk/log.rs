@@ -125,7 +125,6 @@ impl Log {
     }
 
     /// As [`Log::open_within`]. `notes` gets what a replicated log has noted about the store's shards.
-    #[doc(hidden)]
     pub fn open_with_notes(
         place: &Arc<DataDirectory>,
         store: &mut Store,
@@ -185,7 +184,6 @@ impl Log {
 
     /// Has the layout say that the directory has notes, before any further frame is appended. The log fails if that is
     /// not possible.
-    #[doc(hidden)]
     pub fn announce_notes(&self) {
         self.writers.store_fact(DataFact::Notes);
     }
@@ -200,7 +198,6 @@ impl Log {
 
     /// As [`Log::append`], and with `is_sync_due` as [`Log::require_synced`] for that frame. The core is then woken
     /// only after the sync.
-    #[doc(hidden)]
     pub fn append_then(&mut self, records: &mut Vec<u8>, hlc: Hlc, is_sync_due: bool) {
         if self.written() - self.appended() >= self.most_queued {
             self.wait_for_appends();
@@ -301,7 +298,6 @@ impl Log {
     /// Has the log synced up to that position as soon as possible. Appends may wait for that sync, so it is for a
     /// caller whose output waits for syncs anyway.
     #[inline]
-    #[doc(hidden)]
     pub fn require_synced(&mut self, position: u64) {
         if self.asked < position.min(self.stats.written) {
             self.asked = self.stats.written;
@@ -434,7 +430,6 @@ impl Log {
     }
 }
 
-#[doc(hidden)]
 impl Log {
     /// Appends this core's part of a joint change, which may be empty. All its members must do so, with one number
     /// that is above their earlier ones.

@@ -75,37 +75,25 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 pub use self::backup::{BackupSummary, LogCut, is_backup_name};
-#[doc(hidden)]
 pub use self::backup::{read_functions, read_users};
 pub use self::check::{FileReport, FileState, Salvaged, check, salvage};
-#[doc(hidden)]
 pub use self::checksum::{read_shards_file, with_checksum};
 pub use self::cold::has_cold_files;
 pub use self::direct::{BlockFile, FileRead};
-#[doc(hidden)]
 pub use self::durable::{FileRole, create_file, make_directory, replace_file, sync_directory};
 pub use self::entries::read_entries;
-#[doc(hidden)]
 pub use self::entries::{read_shards, require_whole};
-#[doc(hidden)]
 pub use self::fixed::NextLog;
-#[doc(hidden)]
 pub use self::joint::{JointChange, JointCut};
 pub use self::log::{Log, LogStats};
-#[doc(hidden)]
 pub use self::manifest::BackupManifest;
-#[doc(hidden)]
 pub use self::moments::{StoredItem, StoredNode};
 pub use self::read::Restored;
-#[doc(hidden)]
 pub use self::read::StoreRecovery;
 pub use self::restore::restore;
 pub use self::snapshot::{Snapshot, SnapshotStep};
-#[doc(hidden)]
 pub use self::space::{DiskSpace, is_full};
-#[doc(hidden)]
 pub use self::upkeep::DiskUpkeep;
-#[doc(hidden)]
 pub use self::{check::begin_salvage, unfinished::UnfinishedDirectory};
 
 use self::cold::ColdNumbers;
@@ -188,7 +176,6 @@ impl DiskError {
     }
 
     /// Whether the files are at fault, and not the rights or the resources of this process.
-    #[doc(hidden)]
     pub fn is_damage(&self) -> bool {
         match self {
             DiskError::Missing(_) | DiskError::Damaged { .. } => true,
@@ -344,7 +331,6 @@ impl DataDirectory {
 
     /// A number that outlasts restarts, and that no copy or restored backup of the directory has. No content could be
     /// such a number, so it is the file system's name of the lock file.
-    #[doc(hidden)]
     pub fn identity(&self) -> Option<u64> {
         let lock = fs::metadata(self.dir.join("LOCK")).ok().filter(|_| !self.is_scratch)?;
         let born = lock.created().ok().and_then(|at| at.duration_since(std::time::UNIX_EPOCH).ok()).unwrap_or_default();
@@ -506,14 +492,11 @@ impl Drop for DataDirectory {
 pub const SHARDS_FILE: &str = "shards";
 
 /// The file with which a node marks its data as only a part of a primary's. The name alone counts.
-#[doc(hidden)]
 pub const INCOMPLETE_FILE: &str = "incomplete";
 
 /// The file with the libraries of `FUNCTION LOAD`. Backups and restores carry it along.
-#[doc(hidden)]
 pub const FUNCTIONS_FILE: &str = "functions";
 /// The file with the users and settings of a cluster. Backups and restores carry it along, too.
-#[doc(hidden)]
 pub const USERS_FILE: &str = "users-and-settings";
 /// The file with the list of files.
 const LIST: &str = "files";

@@ -48,7 +48,6 @@ pub struct Restored {
 pub(super) type NoteReader<'a> = dyn FnMut(ShardNote<'_>) -> Result<(), &'static str> + 'a;
 
 /// A replicated log's part in a start. It gets the notes and the changes of the store's shards in their order.
-#[doc(hidden)]
 pub trait StoreRecovery {
     /// # Errors
     /// Why the note makes no sense.

@@ -247,19 +247,16 @@ impl Snapshot {
     }
 
     /// Whether all entries are in slices. The snapshot ends with the next steps.
-    #[doc(hidden)]
     pub fn has_walked(&self, store: &Store) -> bool {
         self.at.is_some_and(|(shard, _)| shard.0 == store.owned().end) && self.pending.is_empty()
     }
 
     /// It counts only with all that the log has so far.
-    #[doc(hidden)]
     pub fn require(&mut self, log: &Log) {
         self.needs = log.written();
     }
 
     /// Whether the new log has begun. Notes in the older ones go with them.
-    #[doc(hidden)]
     pub fn has_switched(&self) -> bool {
         self.at.is_some()
     }

@@ -41,7 +41,6 @@ pub(crate) use parts::{DumpedPart, longest_in};
 pub use parts::{WholeValue, join_parts};
 pub use payload::{DumpPayload, dump_libraries};
 pub(crate) use payload::{dump_collection, dump_string, dump_string_in_slices};
-#[doc(hidden)]
 pub use record::KeyRecords;
 pub(crate) use record::LongRecord;
 pub use write::{RdbDialect, RdbWriter};

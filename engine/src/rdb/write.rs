@@ -207,7 +207,6 @@ impl<W: Write> RdbWriter<W> {
 
     /// Adds a [record](super::KeyRecords) that has this file's dialect, or the first part of one. Returns false, and
     /// adds nothing, if it names no database.
-    #[doc(hidden)]
     pub fn add_record(&mut self, record: &[u8]) -> bool {
         let ([number @ ..64, key @ ..] | [64, number, key @ ..]) = record else { return false };
         let Some(database) = Database::any(*number) else { return false };
@@ -217,7 +216,6 @@ impl<W: Write> RdbWriter<W> {
     }
 
     /// Adds a further part of the last record.
-    #[doc(hidden)]
     pub fn add_rest(&mut self, part: &[u8]) {
         self.unwritten.0.extend_from_slice(part);
     }
@@ -226,7 +224,6 @@ impl<W: Write> RdbWriter<W> {
     ///
     /// # Errors
     /// Those of the writer.
-    #[doc(hidden)]
     pub fn write_added(&mut self) -> io::Result<&mut W> {
         self.sum = crc64(self.sum, &self.unwritten.0);
         self.to.write_all(&std::mem::take(&mut self.unwritten.0)).map(|()| &mut self.to)

@@ -67,7 +67,6 @@ impl WatchedAbsences {
 
 impl Store {
     /// Somebody watches a key that is absent. Returns the time for [`Store::has_stayed_absent`].
-    #[doc(hidden)]
     pub fn watch_absent(&mut self, hash: KeyHash, key: &[u8]) -> Hlc {
         let (now, all) = (self.entries.last_hlc(), self.absent.get_or_insert_default());
         if !all.halves[0].contains_key(&hash) {
@@ -84,7 +83,6 @@ impl Store {
 
     /// Whether a key is known not to have been written since it was watched. One that had expired by then may have been
     /// removed.
-    #[doc(hidden)]
     pub fn has_stayed_absent(&mut self, hash: KeyHash, key: &[u8], watched: Hlc) -> bool {
         let known = self.absent.as_mut().and_then(|all| all.get(hash));
         known.is_some_and(|known| known.since <= watched && known.removed <= watched)

@@ -18,7 +18,6 @@ impl Store {
     }
 
     /// Keeps the new entries that readers wait for. Call it when a command, a script or a transaction has ended.
-    #[doc(hidden)]
     #[inline(always)]
     pub fn keep_arrivals(&mut self, now: Millis) {
         while let Some(key) = self.observers.arrivals.next_grown() {
@@ -47,13 +46,11 @@ impl Store {
     }
 
     /// What the next primary of a shard must know of its waiting readers. No bytes if there is nothing.
-    #[doc(hidden)]
     pub fn pack_arrivals(&self, shard: ShardId, now: Millis) -> Vec<u8> {
         self.observers.arrivals.pack(self.keyspace(), shard, now)
     }
 
     /// Takes such bytes of the present primary. `None` if they are malformed.
-    #[doc(hidden)]
     pub fn unpack_arrivals(&mut self, shard: ShardId, bytes: &[u8], now: Millis) -> Option<()> {
         self.observers.arrivals.unpack(self.keyspace(), shard, bytes, now)
     }

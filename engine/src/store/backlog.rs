@@ -43,7 +43,6 @@ impl ShardBacklog {
     }
 
     /// Keeps the bytes of later patches.
-    #[doc(hidden)]
     pub fn keep_patches(&self) {
         self.keeps_patches.store(true, Relaxed);
     }

@@ -96,7 +96,6 @@ fn ticket_of(id: u64) -> u64 {
     1 << 62 | 2 << 16 | id & 0xffff
 }
 
-#[doc(hidden)]
 impl Store {
     /// Makes this moment that of a shard in the capture `id`. `holder` is a random number, which counts only for the
     /// first shard of a capture.

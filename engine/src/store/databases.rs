@@ -22,13 +22,11 @@ const STEP: usize = 1024;
 
 impl Store {
     /// The rules for commands that make inner keys from patterns.
-    #[doc(hidden)]
     pub fn together(&self) -> &TogetherRules {
         &self.together
     }
 
     /// Sets them to those of the node.
-    #[doc(hidden)]
     pub fn set_together(&mut self, rules: TogetherRules) {
         self.together = rules;
     }
@@ -39,7 +37,6 @@ impl Store {
     }
 
     /// How many keys a shard has in one database, or in all.
-    #[doc(hidden)]
     pub fn count_in(&self, shard: ShardId, database: Option<Database>) -> u64 {
         let held =
             database.map_or(self.entries.books(shard).live, |database| self.entries.books(shard).count(database).keys);
@@ -56,7 +53,6 @@ impl Store {
     }
 
     /// The same for all databases. Those behind the end of the result have none.
-    #[doc(hidden)]
     pub fn all_counts(&self) -> Vec<KeyCount> {
         let mut counts = self.entries.keys_by_database();
         if let Some((_, key)) = &self.reads.doomed {
@@ -124,7 +120,6 @@ impl Store {
     ///
     /// # Errors
     /// [`StoreError::Backend`].
-    #[doc(hidden)]
     pub fn delete_in(
         &mut self,
         shard: ShardId,

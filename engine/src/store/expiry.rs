@@ -66,7 +66,6 @@ impl Store {
     }
 
     /// As [`Store::keep_expired`], while clients are paused.
-    #[doc(hidden)]
     pub fn pause_expiry(&mut self, is_paused: bool) {
         self.expiry.is_paused = is_paused;
     }

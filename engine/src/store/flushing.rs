@@ -32,7 +32,6 @@ struct FlushMark {
     next: KeyHash,
 }
 
-#[doc(hidden)]
 impl Store {
     fn flush_mark(&mut self, shard: ShardId) -> Option<FlushMark> {
         let mut value = self.ledger(shard)?.get(FLUSH_MARK)?.value;

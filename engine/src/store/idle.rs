@@ -20,7 +20,6 @@ const PERIOD_BITS: u32 = 17;
 /// A mark that is up to so many periods ahead is from a clock that was set back.
 const MOST_AHEAD: u16 = 1024;
 /// For how long a cache may answer after the read that has filled it.
-#[doc(hidden)]
 pub const CACHED_FOR_MS: Millis = 150_000;
 /// Records are marked when so many reads wait.
 const MOST_UNMARKED: usize = 64;
@@ -96,7 +95,6 @@ impl FirstReads {
     }
 }
 
-#[doc(hidden)]
 impl Store {
     /// Notes a read that has not shown its record, or that another store has served.
     pub fn note_read(&mut self, hash: KeyHash, now: Millis) {

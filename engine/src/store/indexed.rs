@@ -19,7 +19,6 @@ use crate::record::Meta;
 /// More uncommitted changes of a shard than these are not searched for a document.
 const SEARCHED: usize = 64;
 
-#[doc(hidden)]
 impl Store {
     /// Notes the changes of these keys for an index from now on. All shards are stale at first.
     pub fn begin_index(&mut self, id: u64, covered: IndexedKeys) {

@@ -18,7 +18,6 @@ const SURVEYED: usize = 1024;
 
 /// The keys of one step of a move.
 #[derive(Debug, Default)]
-#[doc(hidden)]
 pub struct MovingKeys {
     /// Under their old names.
     pub entries: Vec<LentEntry>,
@@ -28,13 +27,11 @@ pub struct MovingKeys {
 
 /// How much a rule holds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct GroupSize {
     pub keys: u64,
     pub bytes: u64,
 }
 
-#[doc(hidden)]
 impl Store {
     /// The value of a shard's copy.
     fn layout_value(&mut self, shard: ShardId) -> Option<&[u8]> {

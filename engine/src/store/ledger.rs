@@ -8,7 +8,6 @@ use crate::collection::{CollectionDraft, CollectionKind, CollectionView};
 use crate::hash::{KeyHash, ShardId};
 use crate::ledger::{self, SHARD_LOCK, key_lock};
 
-#[doc(hidden)]
 impl Store {
     /// The ledger of a shard, if a transaction is open there.
     pub fn ledger(&mut self, shard: ShardId) -> Option<CollectionView<'_>> {

@@ -62,7 +62,6 @@ impl Store {
     }
 
     /// The same for this store's part of such a command. The stores of all parts add their growth to the `sum`.
-    #[doc(hidden)]
     pub fn foresee_part<'a>(
         &mut self,
         values: impl Iterator<Item = (&'a [u8], usize)> + Clone,
@@ -77,7 +76,6 @@ impl Store {
 
     /// Whether keys and values of these lengths may later be written [without limits](Store::without_limits), besides
     /// the bytes that are `promised` to others. If so, it adds theirs. It may evict, and counts no refusal.
-    #[doc(hidden)]
     pub fn promise_room(
         &mut self,
         lengths: impl Iterator<Item = (usize, usize)>,
@@ -134,7 +132,6 @@ impl Store {
     }
 
     /// As [`Store::admit`], for changes that will be [taken over](Store::take_over).
-    #[doc(hidden)]
     pub fn admit_changes(&mut self, bytes: usize, now: Millis) -> Result<(), StoreError> {
         self.admit_exchange(bytes, 0, now)
     }
@@ -148,7 +145,6 @@ impl Store {
 
     /// Lets the transaction or script that begins now exceed the limit, so that it is not refused halfway. Ends with
     /// [`Store::hold_together`]. It is granted only within the headroom, so overdrafts do not add up.
-    #[doc(hidden)]
     pub fn allow_overdraft(&mut self, request_bytes: usize, now: Millis) {
         for _ in 0..REPAYING_ROUNDS {
             if self.budget.grant_overdraft(&self.entries, request_bytes) {
@@ -163,19 +159,16 @@ impl Store {
 
     /// Whether the running transaction may be refused a growth of so many bytes.
     #[inline]
-    #[doc(hidden)]
     pub fn may_refuse(&self, bytes: usize) -> bool {
         self.budget.may_refuse(&self.entries, bytes)
     }
 
     /// How many bytes work that has begun to free memory may still take from a full store.
-    #[doc(hidden)]
     pub fn room_to_finish(&self) -> u64 {
         self.budget.room_to_finish(&self.entries)
     }
 
     /// Lets the running script take those, until [`Store::hold_together`] ends it.
-    #[doc(hidden)]
     pub fn allow_to_finish(&mut self) {
         self.budget.grant_to_finish(&self.entries);
     }

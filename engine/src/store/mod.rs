@@ -112,15 +112,12 @@ use expiry::ExpiryState;
 pub(crate) use ahead::{
     ComputedString, CopiedString, LeftWork, LoggedBytes, LongCopies, PreparedResult, WriteComputation,
 };
-#[doc(hidden)]
 pub use ahead::{PATIENCE_MS as PREPARATION_MS, RequestName};
 pub(crate) use collections::{InstallTerms, ResultRoom};
 
 pub use backlog::ShardBacklog;
-#[doc(hidden)]
 pub use budget::LiftedLimits;
 pub use budget::MemoryBudget;
-#[doc(hidden)]
 pub use captures::{CaptureQuestion, CaptureStart};
 pub use collections::{
     ChangeRehearsal, CollectionWriter, Growth, KeyLoan, LentEntry, MirroredChange, OpenCollection, PendingCollections,
@@ -129,17 +126,14 @@ pub use collections::{
 pub use counters::StoreStats;
 pub(crate) use entries::with_loaded;
 pub use entries::{Digested, KeyCount, Purged, StoredEntries};
-#[doc(hidden)]
 pub use entries::{IndexArrears, IndexedKeys};
 pub use expiry::Swept;
 pub use groups::READ_WINDOW;
-#[doc(hidden)]
 pub use idle::CACHED_FOR_MS;
 pub use layout::{GroupSize, MovingKeys};
 pub use merge::Merged;
 pub use observers::{EventMark, KeyListener, KeyObservers, TakenEvents};
 pub use pages::{CommittedPage, HashRange, PageObstacle};
-#[doc(hidden)]
 pub use permits::PermitStep;
 pub use pins::KeyPins;
 pub use pool::MemoryPool;

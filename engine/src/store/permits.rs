@@ -22,7 +22,6 @@ const MOST_BYTES: usize = 4 << 20;
 
 /// What a load asks about its permit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum PermitStep {
     /// Begins it.
     Grant,
@@ -90,7 +89,6 @@ impl LoadPermits {
     }
 }
 
-#[doc(hidden)]
 impl Store {
     /// Takes a step of the load with this token. Returns whether its permit holds. `term` is 0 on a lone node.
     pub fn use_permit(&mut self, (hash, key): (KeyHash, &[u8]), step: PermitStep, token: u64, term: u64) -> bool {

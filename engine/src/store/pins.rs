@@ -9,7 +9,6 @@ use crate::hash::{KeyHash, NumberMap};
 
 /// The holders of a store's locks, each by a number that the driver has given it.
 #[derive(Debug, Default)]
-#[doc(hidden)]
 pub struct KeyPins {
     pub keys: NumberMap<KeyHash, u64>,
     /// It holds all keys.
@@ -18,7 +17,6 @@ pub struct KeyPins {
     pub only: Option<Database>,
 }
 
-#[doc(hidden)]
 impl KeyPins {
     #[inline(always)]
     pub fn is_empty(&self) -> bool {
@@ -37,7 +35,6 @@ impl KeyPins {
     }
 }
 
-#[doc(hidden)]
 impl Store {
     #[inline(always)]
     pub fn pins(&self) -> &KeyPins {

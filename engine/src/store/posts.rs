@@ -7,7 +7,6 @@ use crate::posts::{MOST_POSTED, PostedEntry};
 /// At most this part of the limit is kept free for posts.
 const EVICTED_AHEAD_PART: u64 = 16;
 
-#[doc(hidden)]
 impl Store {
     /// Whether writes are noted in their order: for replicas, the change feed or keyspace events.
     pub fn notes_writes(&self) -> bool {

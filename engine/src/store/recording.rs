@@ -34,7 +34,6 @@ impl Store {
 
     /// Begins to load the part of its shard's digest that a change of this key updates.
     #[inline]
-    #[doc(hidden)]
     pub fn prefetch_digest(&self, hash: KeyHash) {
         if self.entries.owns(hash) {
             let digest = &self.entries.books(self.entries.shard_of(hash)).digest;
@@ -86,7 +85,6 @@ impl Store {
     }
 
     /// Begins an attempt. Call [`Store::attempt_on`] before each use of a key.
-    #[doc(hidden)]
     pub fn begin_attempt(&mut self, now: Millis) {
         self.settle(now);
         self.recorder.begin_attempt();
@@ -95,7 +93,6 @@ impl Store {
     }
 
     /// Lets all attempts cover this key.
-    #[doc(hidden)]
     pub fn attempt_on(&mut self, hash: KeyHash) {
         self.recorder.attempt_on(self.entries.shard_of(hash));
     }
@@ -104,7 +101,6 @@ impl Store {
     ///
     /// # Errors
     /// [`StoreError::Backend`], [`StoreError::Misfit`]: not all could be taken back.
-    #[doc(hidden)]
     pub fn end_attempt(&mut self, is_kept: bool) -> Result<(), StoreError> {
         let Some(attempt) = self.recorder.take_attempt() else { return Ok(()) };
         let mut result = Ok(());
@@ -118,7 +114,6 @@ impl Store {
     }
 
     /// Sets whether the next commands are one step: nothing is evicted between them, and a crash leaves all or none.
-    #[doc(hidden)]
     pub fn hold_together(&mut self, is_held: bool) {
         self.budget.hold_eviction(is_held);
         if !is_held {
@@ -130,7 +125,6 @@ impl Store {
 
     /// Begins or ends changes of which a crash leaves all or none. Calls nest.
     #[inline]
-    #[doc(hidden)]
     pub fn keep_unsplit(&mut self, is_unsplit: bool) {
         self.entries.journal().into_iter().for_each(|journal| journal.keep_unsplit(is_unsplit));
     }

@@ -88,7 +88,6 @@ impl Store {
     /// # Errors
     /// As [`Store::replay`].
     #[inline]
-    #[doc(hidden)]
     pub fn replay_located(&mut self, shard: ShardId, changes: &[u8], hash: Option<KeyHash>) -> Result<(), StoreError> {
         if let Some(hash) = hash.filter(|&hash| self.config.keyspace.shard(hash) == shard)
             && let Some((key, value, version)) = only_put(changes)
@@ -169,7 +168,6 @@ impl Store {
     ///
     /// # Errors
     /// As [`Store::replay`].
-    #[doc(hidden)]
     pub fn take_back_withheld(&mut self, shard: ShardId, changes: &[u8]) -> Result<(), StoreError> {
         let mut saved_whole = BTreeSet::new();
         let applied = Changes::new(changes).try_for_each(|change| {

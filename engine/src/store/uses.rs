@@ -29,7 +29,6 @@ impl Store {
     }
 
     /// The same for a key that may only have been looked at, and so stays idle.
-    #[doc(hidden)]
     pub fn note_uses(&mut self, hash: KeyHash, key: &[u8], count: u32, now: Millis) {
         if count == 0 || !self.entries.owns(hash) {
             return;

@@ -138,7 +138,6 @@ impl Store {
 
     /// As [`StoredEntries::snapshot`], with each entry's hash and whether it is live. A value that is only on disk is
     /// empty.
-    #[doc(hidden)]
     pub fn list_keys(
         &mut self,
         shard: ShardId,

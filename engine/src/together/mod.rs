@@ -14,7 +14,6 @@
 //! rules change ([`crate::together::layout`]), and how directories and links refuse other rules
 //! (`docs/internals/decisions/0039-rules-in-keys.md`).
 
-#[doc(hidden)]
 pub mod layout;
 
 use std::borrow::Cow;
@@ -152,7 +151,6 @@ impl TogetherRules {
     }
 
     /// The same setting, whose keys are now named by a layout.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_layout(&self, layout: GroupLayout) -> TogetherRules {
         let table = RuleTable { text: self.placement().to_owned(), layout: Some(layout), ..RuleTable::default() };
@@ -160,28 +158,24 @@ impl TogetherRules {
     }
 
     /// `None` unless the rules have changed.
-    #[doc(hidden)]
     #[inline]
     pub fn layout(&self) -> Option<&GroupLayout> {
         self.table.as_ref()?.layout.as_ref()
     }
 
     /// The version of that layout, or 0.
-    #[doc(hidden)]
     #[inline]
     pub fn version(&self) -> u64 {
         self.layout().map_or(0, |layout| layout.version)
     }
 
     /// Whether keys are moving, or are about to.
-    #[doc(hidden)]
     #[inline]
     pub fn is_changing(&self) -> bool {
         self.layout().is_some_and(GroupLayout::is_changing)
     }
 
     /// Whether an inner key was made by an older layout, and is another one now.
-    #[doc(hidden)]
     #[inline]
     pub fn is_outdated(&self, inner: &[u8]) -> bool {
         self.layout().is_some_and(|layout| {
@@ -191,7 +185,6 @@ impl TogetherRules {
     }
 
     /// The present inner key for one that may be outdated.
-    #[doc(hidden)]
     pub fn renamed<'k>(&self, inner: &'k [u8]) -> Cow<'k, [u8]> {
         let (database, key) = Database::of(inner);
         if self.is_outdated(inner) { self.inner(database, key) } else { Cow::Borrowed(inner) }
@@ -231,7 +224,6 @@ impl TogetherRules {
     }
 
     /// Fails with the reason if a rule names a database that a node with so many lacks.
-    #[doc(hidden)]
     pub fn fit_databases(&self, count: usize) -> Result<(), String> {
         let mut named = self.table.iter().flat_map(|table| table.databases.iter()).map(Database::index);
         named.find(|number| *number >= count).map_or(Ok(()), |number| {

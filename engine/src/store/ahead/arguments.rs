@@ -19,7 +19,6 @@ pub(super) struct ArgumentsAhead {
 impl Store {
     /// Whether a request with so many arguments may go on; then let it in this turn. If not, the work has begun, and
     /// [`Store::take_unblocked`] will name that shard.
-    #[doc(hidden)]
     pub fn prepare_arguments(&mut self, shard: Option<ShardId>, need: ArgumentNeed) -> bool {
         // It must leave room for the result, which is worth more.
         let (is_roomy, room) =
@@ -41,14 +40,12 @@ impl Store {
     }
 
     #[inline]
-    #[doc(hidden)]
     pub fn kept_tables(&self) -> &KeptTables {
         &self.ahead.tables
     }
 
     /// Makes room for a copy of a request or its arguments, with the pages that were touched for it.
     #[inline]
-    #[doc(hidden)]
     pub fn reserve_request(&mut self, buffer: &mut Vec<u8>, len: usize) {
         if len >= LONG && buffer.capacity() - buffer.len() < len {
             match self.ahead.arguments.as_mut().and_then(|it| it.memory.take_buffer(buffer.len() + len)) {

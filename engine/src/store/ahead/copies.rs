@@ -313,13 +313,11 @@ impl Store {
 
     /// No string has many more bytes, as far as the backend tells.
     #[inline]
-    #[doc(hidden)]
     pub fn longest_string(&self) -> usize {
         self.entries.in_memory().map_or(usize::MAX, |tables| tables.arena().longest_record())
     }
 
     /// The bytes of a key's value, also if it is a large collection; 0 if there is none.
-    #[doc(hidden)]
     pub fn value_bytes(&mut self, hash: KeyHash, key: &[u8], now: Millis) -> usize {
         self.describe(hash, key, now).map_or(0, |entry| entry.value_len + self.entries.tree_bytes(hash, key))
     }

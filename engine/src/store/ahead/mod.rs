@@ -112,7 +112,6 @@ impl Store {
     /// Says which single request is prepared and run from now on; `None` after that. Its work ahead is then known by
     /// this name, without a look at all of its bytes. Those must stay where they are until the next call.
     #[inline]
-    #[doc(hidden)]
     pub fn name_request(&mut self, name: Option<RequestName>) {
         if std::mem::replace(&mut self.ahead.request, name).is_some() && !self.ahead.copies.is_empty() {
             self.ahead.ready.withdraw_copies();

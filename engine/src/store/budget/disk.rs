@@ -112,7 +112,6 @@ impl MemoryBudget {
     }
 
     /// From now on no write is refused for lack of room, and none evicts.
-    #[doc(hidden)]
     pub fn lift_limits(&mut self) -> LiftedLimits {
         let MemoryBudget { disk_full, removal_room, is_unlimited, .. } = *self;
         let before = LiftedLimits { disk_full, removal_room, is_unlimited, was_held: self.is_eviction_held() };
@@ -122,7 +121,6 @@ impl MemoryBudget {
     }
 
     /// Ends that. What removals have taken meanwhile is missing from their room.
-    #[doc(hidden)]
     pub fn restore_limits(&mut self, before: LiftedLimits) {
         self.removal_room = before.removal_room.saturating_sub(u64::MAX - self.removal_room);
         (self.disk_full, self.is_unlimited) = (before.disk_full, before.is_unlimited);

@@ -186,7 +186,6 @@ impl MemoryBudget {
     }
 
     /// The bytes that count for indexes.
-    #[doc(hidden)]
     pub fn index_bytes(&self) -> usize {
         self.indexed
     }
@@ -222,7 +221,6 @@ impl MemoryBudget {
     }
 
     /// See [`MemoryBudget::set_taken`].
-    #[doc(hidden)]
     pub fn taken_bytes(&self) -> u64 {
         self.bounds.taken
     }
@@ -312,7 +310,6 @@ impl MemoryBudget {
     }
 
     /// The length above which no value can be written, however empty the store is.
-    #[doc(hidden)]
     pub fn longest_value(&self) -> usize {
         self.longest_write.min(self.largest_entry)
     }
@@ -447,7 +444,6 @@ impl MemoryBudget {
     }
 
     /// Sets whether a command has begun to write, and must not end halfway: nothing is refused for lack of memory.
-    #[doc(hidden)]
     pub fn grant_rest(&mut self, grants: bool) {
         self.grants_rest = grants;
     }

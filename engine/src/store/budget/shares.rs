@@ -82,7 +82,6 @@ impl MemoryBudget {
 
     /// Whether it has taken room from the other cores since the last call. They should have a turn soon.
     #[inline]
-    #[doc(hidden)]
     pub fn take_claim(&mut self) -> bool {
         self.has_claimed && std::mem::take(&mut self.has_claimed)
     }

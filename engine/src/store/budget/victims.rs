@@ -146,7 +146,6 @@ impl MemoryBudget {
     }
 
     /// When the keys that it evicts were written, if it has looked for any.
-    #[doc(hidden)]
     pub fn horizon(&self) -> Option<Millis> {
         self.eviction.horizon.at.filter(|_| self.evicts() && !self.is_tiered)
     }
@@ -288,7 +287,6 @@ impl MemoryBudget {
     }
 
     /// Has the next numbers follow from this one.
-    #[doc(hidden)]
     pub fn seed_draws(&mut self, seed: u64) {
         self.eviction.chance = seed;
     }

@@ -33,7 +33,6 @@ impl Store {
     }
 
     /// The first deadline of a live key and its fields; [`Millis::MAX`] if there is none.
-    #[doc(hidden)]
     pub fn first_deadline(&mut self, hash: KeyHash, key: &[u8], now: Millis) -> Millis {
         let Some(known) = self.describe(hash, key, now) else { return Millis::MAX };
         let (shard, tables) = (self.entries.shard_of(hash), self.entries.in_memory());

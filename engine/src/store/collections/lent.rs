@@ -35,7 +35,6 @@ pub(super) enum LentValue {
 
 /// A key on its way to a scratch store, or back.
 #[derive(Clone, Debug)]
-#[doc(hidden)]
 pub struct LentEntry {
     pub key: Vec<u8>,
     pub(super) value: LentValue,
@@ -130,7 +129,6 @@ impl LentEntry {
 
 /// The keys that a scratch store has got, until [`Store::end_loan`].
 #[derive(Debug, Default)]
-#[doc(hidden)]
 pub struct KeyLoan {
     /// The length and the version that each has had.
     lengths: BTreeMap<Vec<u8>, (usize, Version)>,
@@ -153,7 +151,6 @@ enum LentChange {
 
 const IN_MEMORY: &str = "memory does not fail";
 
-#[doc(hidden)]
 impl Store {
     /// What a key has. Unless the value is needed, that is an empty string.
     ///

@@ -155,7 +155,6 @@ impl Store {
     }
 
     /// What a log or the feed would get of a key if it were written whole. 0 unless it is a tree.
-    #[doc(hidden)]
     pub fn logged_bytes(&mut self, hash: KeyHash, key: &[u8]) -> usize {
         if self.entries.large_len(hash, key) == 0 || !self.needs_edits(self.entries.shard_of(hash)) {
             return 0;

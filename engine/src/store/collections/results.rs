@@ -92,13 +92,11 @@ impl Store {
     }
 
     /// The bytes of the results that the running transaction has stored in the place of its own earlier ones.
-    #[doc(hidden)]
     pub fn rewritten_bytes(&self) -> usize {
         self.collections.stored.as_ref().map_or(0, |stored| stored.rewritten)
     }
 
     /// Counts those results no longer. Returns whether there were any.
-    #[doc(hidden)]
     pub fn forget_stored_results(&mut self) -> bool {
         self.collections.stored.take().is_some()
     }
@@ -110,7 +108,6 @@ impl Store {
 
     /// Makes this scratch store work for another: under its rules of `together`, and within its limits on values and
     /// results.
-    #[doc(hidden)]
     pub fn work_for(&mut self, owner: &mut Store) {
         self.set_together(owner.together().clone());
         self.budget.refuse_as(&owner.budget);

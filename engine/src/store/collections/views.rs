@@ -68,7 +68,6 @@ impl Store {
     }
 
     /// Counts the view that a long reply has just taken of a key.
-    #[doc(hidden)]
     pub fn keep_view_for(&mut self, reply: &mut LongReply, key: &[u8]) {
         if let Some(mark) = self.live_mark(self.locate(key), key) {
             reply.views.push(self.keep_mark(key, mark));
@@ -104,7 +103,6 @@ impl Store {
     }
 
     /// Counts what frozen views keep alive, and frees those of the feed that have no room. Call it now and then.
-    #[doc(hidden)]
     pub fn count_views(&mut self) {
         self.count_kept_views();
         self.limit_views_of_feed();

@@ -214,7 +214,6 @@ impl StoredEntries {
 
     /// Whether a shard has had a copy of the layout. Until then no key has left this store for another name.
     #[inline]
-    #[doc(hidden)]
     pub fn may_have_layout(&self) -> bool {
         self.has_had_layout
     }
@@ -226,20 +225,17 @@ impl StoredEntries {
 
     /// Whether [`StoredEntries::take_layout_news`] would find anything.
     #[inline]
-    #[doc(hidden)]
     pub fn has_layout_news(&self) -> bool {
         !self.layout_news.is_empty()
     }
 
     /// The shards whose copies of the layout have changed since the last call.
-    #[doc(hidden)]
     pub fn take_layout_news(&mut self) -> Vec<ShardId> {
         std::mem::take(&mut self.layout_news)
     }
 
     /// Whether a transaction over several shards is open in this one.
     #[inline]
-    #[doc(hidden)]
     pub fn has_ledger(&self, shard: ShardId) -> bool {
         self.has_had_ledger && self.books(shard).has_ledger
     }

@@ -18,7 +18,6 @@ use crate::store::StoredEntries;
 const LEAST_ROOM: usize = if cfg!(test) { 64 << 10 } else { 16 << 20 };
 
 /// The keys that an index covers. They are all in the first database.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IndexedKeys {
     pub kind: CollectionKind,
@@ -35,7 +34,6 @@ impl IndexedKeys {
 }
 
 /// What an index has yet to look at.
-#[doc(hidden)]
 #[derive(Debug, Default)]
 pub struct IndexArrears {
     /// Inner keys.
@@ -109,7 +107,6 @@ impl StoredEntries {
     }
 
     /// See [`Store::setbacks`](crate::store::Store::setbacks).
-    #[doc(hidden)]
     pub fn note_setback(&mut self, shard: ShardId) {
         if let Some(notes) = &mut self.index_notes {
             *notes.setbacks.entry(shard).or_default() += 1;

@@ -118,7 +118,6 @@ impl StoredEntries {
     }
 
     /// Whether the backend is a built-in one, which holds all types.
-    #[doc(hidden)]
     pub fn holds_collections(&self) -> bool {
         self.in_memory().is_some()
     }
@@ -223,7 +222,6 @@ impl StoredEntries {
 
     /// The third step of that hint, for keys that hold collections.
     #[inline]
-    #[doc(hidden)]
     pub fn prefetch_collections(&self, hashes: &[KeyHash]) {
         if let BackendDispatch::InMemory(tables) = &self.backend {
             tables.prefetch_collections(hashes);
@@ -375,7 +373,6 @@ impl StoredEntries {
     }
 
     /// The part of [`Store::memory_bytes`] that the tables take.
-    #[doc(hidden)]
     pub fn table_bytes(&self) -> usize {
         self.backend.table_bytes()
     }
@@ -393,20 +390,17 @@ impl StoredEntries {
 
     /// Frees what about so many members still take after a long removal from a sorted set. Returns whether there may be
     /// more. A write never waits for this, as it may for [`StoredEntries::reclaim`].
-    #[doc(hidden)]
     pub fn remove_stale_names(&mut self, members: usize) -> bool {
         self.in_memory_mut().is_some_and(|tables| tables.large.remove_stale_names(members))
     }
 
     /// Does about so many steps of moving large collections out of sparse pages. Returns whether there is more to do.
-    #[doc(hidden)]
     pub fn relocate(&mut self, relocation: &mut Relocation, steps: usize) -> bool {
         relocation.begin_slice(steps);
         self.in_memory_mut().is_some_and(|tables| tables.large.relocate(relocation))
     }
 
     /// The memory of the collections that are trees.
-    #[doc(hidden)]
     #[inline]
     pub fn all_tree_bytes(&self) -> usize {
         if let BackendDispatch::InMemory(tables) = &self.backend { tables.large.bytes } else { 0 }

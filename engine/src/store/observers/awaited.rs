@@ -11,7 +11,6 @@ use crate::store::KeyObservers;
 
 /// Who wants to hear of changes. Each has its own keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum KeyListener {
     /// The blocking commands of this node.
     Here,
@@ -27,7 +26,6 @@ pub(super) struct AwaitedKeys {
     changed: Vec<KeyHash>,
 }
 
-#[doc(hidden)]
 impl KeyObservers {
     /// Notes the changes of a key from now on.
     pub fn await_key(&mut self, listener: KeyListener, hash: KeyHash) {

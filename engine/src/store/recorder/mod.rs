@@ -368,7 +368,6 @@ impl ChangeRecorder {
 
     /// Whether some shard is [closed](ShardRole::Closed).
     #[inline]
-    #[doc(hidden)]
     pub fn has_closed_shards(&self) -> bool {
         self.closed > 0
     }

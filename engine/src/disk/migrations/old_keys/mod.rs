@@ -312,7 +312,6 @@ impl DataDirectory {
     ///
     /// # Errors
     /// [`DiskError`], as at a start. No key is lost, and the next call does the work.
-    #[doc(hidden)]
     pub fn migrate_keys(self) -> Result<(DataDirectory, KeyReport), DiskError> {
         let Some(plan) = KeyPlan::new(&self, None)? else { return Ok((self, KeyReport::default())) };
         let place = Arc::new(self);
@@ -326,7 +325,6 @@ impl DataDirectory {
     ///
     /// # Errors
     /// [`DiskError`] if the layout cannot be read.
-    #[doc(hidden)]
     pub fn keys_in_doubt(&self, store: &mut Store) -> Result<u64, DiskError> {
         let KeyMarks { until: Some(until), decided: None, .. } = KeyMarks::read(self)? else { return Ok(0) };
         let mut count = 0;
