@@ -177,11 +177,6 @@ pub use error::StorageKind;
 #[doc(hidden)]
 pub use node::{remembered::DirectorySurvey, stand_in::StandInPart, stored::StoredCluster};
 
-#[doc(hidden)]
-pub use gridkv_engine as engine;
-#[doc(hidden)]
-pub use gridkv_net::trust;
-
 /// Compiles the code examples of the README with the tests.
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::path::Path;
 
-use gridkv::config::table::{RETIRED, SETTINGS, Setting, instead_of, meant};
+use gridkv::config::table::{SETTINGS, Setting, instead_of, meant};
 use gridkv_net::text::{TextFile, is_blank, oddity};
 use toml::{Spanned, Value};
 
@@ -38,10 +38,6 @@ pub(crate) fn parse(path: &str, file: &TextFile) -> Result<FileValues, Refusal> 
         let (line, key) = (line_at(key.span().start), key.into_inner());
         let wrong =
             |problem: String, hint: &str| Refusal::new(format!("{path}, line {line}: {problem}")).with_hint(hint);
-        if let Some(name) = RETIRED.iter().find(|name| **name == key) {
-            found.insert(*name, String::new());
-            continue;
-        }
         if value.is_table() {
             return Err(wrong(format!("there is no section {key:?}"), "the file has no sections: remove the heading"));
         }

@@ -706,7 +706,6 @@ impl<'a> Frame<'a> {
 
     /// Whether a `Reply` frame goes on in the next of its batch's [rests](Batch::rests).
     #[inline]
-    #[doc(hidden)]
     pub fn has_rest(&self) -> bool {
         self.head.aux == HAS_REST && self.status() == ReplyStatus::Encoded
     }

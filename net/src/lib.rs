@@ -39,7 +39,6 @@ pub mod frame;
 pub mod gossip;
 pub mod line;
 pub mod loan;
-#[doc(hidden)]
 pub mod long_frame;
 pub mod mesh;
 pub mod peer;

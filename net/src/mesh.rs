@@ -284,7 +284,6 @@ pub struct Mesh {
     pool: Vec<Batch>,
     budget: Arc<ClientBudget>,
     returning: Returning,
-    #[doc(hidden)]
     pub long_frame: LongFrame,
 }
 
@@ -381,7 +380,6 @@ impl Mesh {
     }
 
     /// Touches a slice for a long request. Returns true if none is left; the open batch for a sibling then has room.
-    #[doc(hidden)]
     pub fn prepare_request(&mut self, to: CoreId, len: usize) -> bool {
         let is_ready = self.long_frame.prepare(len);
         self.peers[to.index()].iter_mut().for_each(|peer| self.long_frame.give_to(&mut peer.requests.open));

@@ -122,9 +122,6 @@ const OBSERVE: &str = "Log and slow log";
 #[doc(hidden)]
 pub const UNSAID_ORIGINS: [&str; 2] = ["default", "control group"];
 
-#[doc(hidden)]
-pub static RETIRED: &[&str] = &[];
-
 /// All settings, in the order of `--help`, `--print-config` and the documentation.
 pub static SETTINGS: &[Setting] = &[
     Setting {

@@ -12,8 +12,8 @@ use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader};
 use std::path::{Path, PathBuf};
 
-use gridkv::engine::rdb::{RdbEntry, RdbReader};
-use gridkv::engine::record::MAX_VALUE_LEN;
+use gridkv_engine::rdb::{RdbEntry, RdbReader};
+use gridkv_engine::record::MAX_VALUE_LEN;
 use gridkv_net::feed::random_seed;
 use gridkv_net::feed::replay::{CommandSplitter, Replay, ReplayOutcome, ReplayedKeys};
 use gridkv_net::resp::{DecodeLimits, Decoder, ParsedInput};

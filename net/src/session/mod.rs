@@ -93,7 +93,6 @@ pub use backplane::{
 pub use listening::{Listening, Push};
 pub use memory::MemoryVerdict;
 pub use outage::{BEHIND_OUTAGE, is_outage};
-#[doc(hidden)]
 pub use runs::limits as run_limits;
 pub use scripts::{ScriptHome, ScriptTry};
 pub use stateless::{answer_stateless, is_stateless};

@@ -4,13 +4,11 @@ use gridkv_engine::command::{Property, Spec, introspect, test_hyperloglog};
 use gridkv_engine::reply::Reply;
 
 /// Whether [`answer_stateless`] knows this command with so many arguments.
-#[doc(hidden)]
 pub fn is_stateless(spec: &Spec, args: &[&[u8]]) -> bool {
     spec.has(Property::STATELESS) && (args.len() <= 2 || spec.name != "ping")
 }
 
 /// Writes the reply to a command that [`is_stateless`].
-#[doc(hidden)]
 pub fn answer_stateless(spec: &'static Spec, args: &[&[u8]], out: &mut dyn Reply) {
     match (spec.name, args) {
         ("ping" | "echo", [_, text]) => out.bulk(text),

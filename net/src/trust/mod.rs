@@ -28,12 +28,10 @@ pub mod client;
 mod der;
 pub mod exposure;
 pub(crate) mod fault;
-#[doc(hidden)]
 pub mod identity;
 mod pem;
 #[cfg(feature = "quic")]
 pub(crate) mod quic;
-#[doc(hidden)]
 pub mod recovery;
 pub(crate) mod wear;
 
@@ -171,7 +169,6 @@ impl ClusterSecret {
     }
 
     /// What to tell the operator about words of a secret file that have no effect.
-    #[doc(hidden)]
     pub fn warning(file: &[u8]) -> Option<String> {
         let text = TextFile::decode(file).ok()?;
         let is_stage = |word: &str| word.eq_ignore_ascii_case(OLD) || word.eq_ignore_ascii_case(NEXT);
@@ -181,7 +178,6 @@ impl ClusterSecret {
     }
 
     /// As [`ClusterSecret::parse`], from the bytes of the file.
-    #[doc(hidden)]
     pub fn from_file(file: &[u8]) -> Result<ClusterSecret, TrustError> {
         const HINT: &str = "make a file with `gridkv-node secret > cluster.secret`, and copy it to every node";
         let (mut lines, mut stage) = (Vec::new(), SecretStage::Only);

@@ -17,14 +17,12 @@ impl TrustedServers {
     ///
     /// # Errors
     /// As [`TrustedServers::with_certificate`].
-    #[doc(hidden)]
     pub fn of_primary(pem: &[u8], own: Option<(&[u8], &[u8])>, is_named: bool) -> Result<TrustedServers, TrustError> {
         TrustedServers::made(pem, own, if is_named { ServerKind::Followed } else { ServerKind::Public })
     }
 
     /// What is wrong and what helps, if a connection to a primary has failed because of a certificate. The text is the
     /// same for each attempt.
-    #[doc(hidden)]
     pub fn fault_of_primary(error: &io::Error) -> Option<TrustError> {
         use AlertDescription::{BadCertificate, CertificateExpired, CertificateRequired, CertificateUnknown};
         use AlertDescription::{DecryptError, HandshakeFailure, UnknownCA, UnsupportedCertificate};
