@@ -16,7 +16,7 @@ use futures_lite::Stream;
 use gridkv_engine::database::Database;
 use gridkv_engine::hash::KeyHash;
 use gridkv_engine::record::MAX_KEY_LEN;
-use gridkv_engine::store::{StoreError, ValueType};
+use gridkv_engine::store::ValueType;
 
 use crate::cluster::Level;
 use crate::commands::keys::first_position;
@@ -140,10 +140,9 @@ async fn with_values(db: &GridKv, page: ScanPage) -> Result<ScanPage, Error> {
     let keys: Vec<Bytes> = page.pairs.into_iter().map(|(key, _)| key).collect();
     let values = db.get_many(&keys).await?;
     let mut pairs = VecDeque::with_capacity(keys.len());
-    let wrong_type = Error::from(StoreError::WrongType).to_string();
     for (key, value) in keys.into_iter().zip(values.iter()) {
         match value {
-            Err(error) if error.to_string() == wrong_type => {}
+            Err(Error::WrongType) => {}
             value => pairs.extend(value?.map(|value| (key, value))),
         }
     }
