@@ -49,7 +49,7 @@ enum RoundEnd {
     Stop,
 }
 
-type Parsed = Result<ParsedInput, ProtocolError>;
+type DecoderResult = Result<ParsedInput, ProtocolError>;
 
 impl Session {
     /// Runs commands until the input ends or a limit is reached. Returns the number of bytes consumed.
@@ -221,7 +221,7 @@ impl Session {
     fn choose_span(
         &mut self,
         pass: &mut InputPass<'_>,
-        parsed: &Parsed,
+        parsed: &DecoderResult,
         back: &mut impl Backplane,
         out: &mut Vec<u8>,
     ) -> ControlFlow<RoundEnd> {
@@ -256,7 +256,7 @@ impl Session {
     fn add_short(
         &mut self,
         pass: &mut InputPass<'_>,
-        parsed: &Parsed,
+        parsed: &DecoderResult,
         back: &mut impl KeyedRequests,
         out: &mut Vec<u8>,
     ) -> ControlFlow<RoundEnd> {
@@ -281,7 +281,7 @@ impl Session {
     fn end_short(
         &mut self,
         pass: &mut InputPass<'_>,
-        parsed: &Parsed,
+        parsed: &DecoderResult,
         back: &mut impl KeyedRequests,
         out: &mut Vec<u8>,
     ) -> ControlFlow<RoundEnd> {
@@ -303,7 +303,7 @@ impl Session {
     fn run_parsed(
         &mut self,
         pass: &mut InputPass<'_>,
-        parsed: Parsed,
+        parsed: DecoderResult,
         back: &mut impl Backplane,
         out: &mut Vec<u8>,
     ) -> ControlFlow<RoundEnd> {
