@@ -166,16 +166,17 @@ pub enum Kind {
         /// The length of each pause.
         ms: Millis,
     },
-    /// Waits until a sequencer has an open batch, and kills all nodes.
+    /// Waits until a sequencer has an open batch, and kills all nodes before one of its cores has appended its parts.
     KillAllInBatch {
         /// Time from that moment to the kills.
         after_us: u64,
         /// Time until the next lives.
         down_ms: Millis,
     },
-    /// Waits until a sequencer has an open batch, and keeps it open while that node makes snapshots. Then it kills it.
+    /// Waits until a sequencer has an open batch. One of its cores delays its parts, while the others make snapshots.
+    /// Then all nodes are killed.
     SnapshotInBatch {
-        /// Time until the next life.
+        /// Time until the next lives.
         down_ms: Millis,
     },
     /// Waits until a sequencer answers a client of its own node. Then it is paused before others hear of its watermark,

@@ -236,12 +236,24 @@ impl Options {
         if r.chance(500) { options.with_faults_in_batches(r, may_spread) } else { options }
     }
 
-    /// The same world with only faults that each need several things to happen within one batch.
+    /// The same world with only faults that each need several things to happen within one batch. Nothing else ends an
+    /// era or holds up a batch, and no node is given up.
     fn with_aimed_faults(mut self, r: &mut Random, may_spread: bool) -> Options {
-        self.faults.clear();
+        (self.faults, self.loss, self.outlier, self.delay_us) = (Vec::new(), 0, false, self.delay_us.min(1000));
+        (self.replace_after_ms, self.map_ms) = (15_000, self.map_ms.min(100));
+        if may_spread {
+            // Two of them are paused, and the other voters must go on.
+            (self.quorums, self.nodes, self.max_nodes) = (Quorums { n: 3, w: 2, r: 2 }, 5, 5);
+        }
+        if let Some(log) = &mut self.log {
+            log.limits = LogLimits { patience_ms: self.replace_after_ms, ..LogLimits::default() };
+            log.cores.iter_mut().for_each(|cores| *cores = 2.max(*cores));
+            (self.timeout_ms, log.meddle_ms, log.is_reckless) = (log.limits.timeout_ms, 0, false);
+            log.lists.iter_mut().for_each(|it| (it.sequenced, it.stalls, it.errand_ms, it.think_ms) = (1000, 0, 0, 30));
+        }
         let mut at = r.within(FOUNDING_MS, 4000);
         while at + 1000 < self.seconds * 1000 {
-            let (longest, down_ms) = (*r.pick(&[50, 300, 3000]), *r.pick(&[20, 500, 1500]));
+            let (longest, down_ms) = (*r.pick(&[300, 3000, 20_000]), *r.pick(&[20, 500, 1500]));
             let (kind, ms) = if may_spread && (!self.is_on_disk || r.chance(400)) {
                 let ms = r.within(2000, 3800);
                 (Kind::LoseLeadAtAnswer { ms }, ms)

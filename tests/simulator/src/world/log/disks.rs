@@ -214,6 +214,13 @@ impl World {
         }
     }
 
+    /// The next append of a core begins no earlier than after that time, unless one is under way.
+    pub(super) fn delay_append(&mut self, node: usize, core: usize, us: u64) {
+        if !std::mem::replace(&mut self.nodes[node].cores[core].driver.disk.is_appending, true) {
+            self.push_disk(us, node, core, DiskEvent::Appended(self.nodes[node].files[core].appended));
+        }
+    }
+
     /// Has all cores of a node make one snapshot after the other, for so long.
     pub(super) fn hurry_snapshots(&mut self, node: usize, us: u64) {
         for core in 0..self.nodes[node].cores.len() {

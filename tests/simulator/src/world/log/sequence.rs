@@ -25,7 +25,7 @@ use crate::log::lists::PiecePlace;
 use crate::options::{Fault, Kind};
 use crate::world::{MS, What, World};
 
-/// Enough for a core to make a snapshot in a hurry, and too short for a failover.
+/// Enough for a core to make a snapshot in a hurry.
 const SNAPSHOT_TIME: u64 = 100 * MS;
 
 /// What a world knows about its sequence.
@@ -68,13 +68,10 @@ impl World {
                 self.push(after_us, What::Log(LogEvent::Kill { node, down_ms }));
             }
             Some(Kind::BlockInBatch { after_us, ms }) if !self.healed => self.block_a_shard(&map, after_us, ms),
-            Some(Kind::KillAllInBatch { after_us, down_ms }) => {
-                (0..self.nodes.len()).for_each(|node| self.push(after_us, What::Log(LogEvent::Kill { node, down_ms })));
-            }
+            Some(Kind::KillAllInBatch { after_us, down_ms }) => self.tear_batch(node, core, after_us, down_ms),
             Some(Kind::SnapshotInBatch { down_ms }) if !self.healed => {
-                self.hold_messages_of(node, self.time + 2 * SNAPSHOT_TIME);
                 self.hurry_snapshots(node, SNAPSHOT_TIME);
-                self.push(SNAPSHOT_TIME, What::Log(LogEvent::Kill { node, down_ms }));
+                self.tear_batch(node, core, SNAPSHOT_TIME, down_ms);
             }
             _ => {}
         }
@@ -89,6 +86,12 @@ impl World {
             self.judge_returns(&map);
             self.judge_end_of_era(map);
         }
+    }
+
+    /// Kills all nodes after that time, in which the next core of this node appends nothing.
+    fn tear_batch(&mut self, node: usize, core: usize, after_us: u64, down_ms: Millis) {
+        self.delay_append(node, (core + 1) % self.nodes[node].cores.len(), after_us + 1);
+        (0..self.nodes.len()).for_each(|node| self.push(after_us, What::Log(LogEvent::Kill { node, down_ms })));
     }
 
     fn block_a_shard(&mut self, map: &Map, after_us: u64, ms: Millis) {
