@@ -14,6 +14,28 @@ pub(crate) enum Events {
     Faults,
 }
 
+/// The eras of a cluster's sequence.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Eras {
+    /// Three nodes, of which the sequencer has all primaries
+    Gathered,
+    /// Four to six nodes, each with its share of the primaries
+    Spread,
+    /// The sequence is turned off
+    None,
+}
+
+/// Where the nodes keep their data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Storage {
+    /// On disk, with `fsync always`
+    Default,
+    /// On disk, with rare syncs or none
+    Unsynced,
+    Tiered,
+    Memory,
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Workload {
     Lists,
@@ -86,20 +108,21 @@ pub(crate) struct Options {
     /// Demand more of pipelines than the manual promises; this adds the workload `lists`
     #[arg(long, value_delimiter = ',')]
     pub(crate) demand: Vec<Demand>,
-    /// Give the cluster the sequence, and by default three nodes. Other clusters spread their primaries
-    #[arg(long, conflicts_with = "old_program")]
-    pub(crate) sequence: bool,
-    /// With `--sequence`: the cluster has four to six nodes by default, and so spread primaries
-    #[arg(long, requires = "sequence")]
-    pub(crate) spread: bool,
-    /// Nodes get no flag about their storage, and every outage is a power cut
-    #[arg(long, conflicts_with_all = ["old_program", "events"])]
+    /// The eras of the sequence; `--nodes` overrides their number of nodes [default: by the seed]
+    #[arg(long)]
+    pub(crate) eras: Option<Eras>,
+    /// Where the nodes keep their data [default: by the seed]
+    #[arg(long)]
+    pub(crate) storage: Option<Storage>,
+    /// Every outage is a power cut, and the nodes have the default storage
+    #[arg(long, conflicts_with_all = ["old_program", "events", "storage"])]
     pub(crate) power_cuts: bool,
     /// Give each node this setting without telling the judges, such as `log-level=debug`
     #[arg(long, value_name = "NAME=VALUE")]
     pub(crate) set: Vec<String>,
     /// A test program with its arguments, which runs in place of the clients and faults, and starts its own nodes
     #[arg(last = true, conflicts_with_all = ["old_program", "nodes", "cores", "events", "workloads", "demand", "set"])]
+    #[arg(conflicts_with_all = ["eras", "storage", "power_cuts"])]
     pub(crate) test: Vec<String>,
 }
 
@@ -115,6 +138,8 @@ impl Options {
             ("old-program", self.old_program.iter().map(|path| path.display().to_string()).collect()),
             ("nodes", self.nodes.iter().map(u8::to_string).collect()),
             ("cores", self.cores.iter().map(u8::to_string).collect()),
+            ("eras", names(&self.eras)),
+            ("storage", names(&self.storage)),
             ("events", names(&self.events)),
             ("workloads", names(&self.workloads)),
             ("demand", names(&self.demand)),
@@ -122,11 +147,9 @@ impl Options {
         ];
         let flags = flags.iter().flat_map(|(name, values)| values.iter().map(move |it| format!(" --{name} {it}")));
         let twice = if self.twice { " --twice" } else { "" };
-        let sequence = if self.sequence { " --sequence" } else { "" };
-        let spread = if self.spread { " --spread" } else { "" };
         let cuts = if self.power_cuts { " --power-cuts" } else { "" };
         let test = if self.test.is_empty() { String::new() } else { format!(" -- {}", self.test.join(" ")) };
-        format!("scripts/lockstep --seed {seed}{}{sequence}{spread}{cuts}{twice}{test}", String::from_iter(flags))
+        format!("scripts/lockstep --seed {seed}{}{cuts}{twice}{test}", String::from_iter(flags))
     }
 }
 
@@ -136,8 +159,8 @@ mod tests {
 
     #[test]
     fn the_printed_command_has_every_option_that_shapes_a_run() {
-        let flags = "--program a --old-program b --nodes 3 --cores 2 --events faults --workloads lists \
-            --workloads queues --demand no-gaps --set fsync=never --twice";
+        let flags = "--program a --old-program b --nodes 3 --cores 2 --eras none --storage tiered --events faults \
+            --workloads lists --workloads queues --demand no-gaps --set fsync=never --twice";
         let options = Options::parse_from(format!("lockstep --seeds 9 {flags}").split(' '));
         assert_eq!(options.command_for(7), format!("scripts/lockstep --seed 7 {flags}"));
     }

@@ -1,6 +1,7 @@
 //! What a seed draws before its run begins: the machines, the nodes' settings, and the kinds of clients.
 //!
-//! Each seed leaves many features out, because one feature often hides the faults of another.
+//! Two seeds in three have the modes that a user gets without a flag, and only smaller limits. Each seed leaves many
+//! features out, because one feature often hides the faults of another.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -10,7 +11,7 @@ use clap::ValueEnum;
 use crate::model::chance::Chance;
 use crate::model::network::LinkHabits;
 use crate::model::time::{MICRO, MILLI, Nanos};
-use crate::options::{Demand, Events, Options, Workload};
+use crate::options::{Demand, Eras, Events, Options, Storage, Workload};
 use crate::world::TurnHabits;
 
 pub(crate) const MACHINES: usize = 6;
@@ -26,13 +27,23 @@ pub(crate) fn host(node: usize) -> Ipv4Addr {
     Ipv4Addr::new(192, 0, 2, 10 + node as u8)
 }
 
-/// Settings that one seed in so many gives, with their values.
-const OPTIONAL_SETTINGS: &[(u64, &str, &[&str])] = &[
-    (4, "ordered-pipelines", &["yes", "no"]),
+type Settings = BTreeMap<&'static str, &'static str>;
+/// A setting that one seed in so many gives, with its values.
+type OptionalSetting = (u64, &'static str, &'static [&'static str]);
+
+/// One seed in so many may have other modes than the default ones.
+const OTHER_MODES_ONE_IN: u64 = 3;
+/// Only those seeds draw these.
+const OTHER_MODES: &[OptionalSetting] = &[
+    (3, "pipeline-order", &["off"]),
     (3, "together-learning", &["no"]),
-    (4, "pin-connections", &["yes"]),
-    (4, "refuse-parts", &["no"]),
-    (4, "read-leases", &["yes"]),
+    (3, "pin-connections", &["yes"]),
+    (3, "refuse-parts", &["no"]),
+    (2, "read-leases", &["yes"]),
+    (4, "core-ports", &["7400"]),
+];
+/// All seeds draw these. Most are limits that a short run would not reach otherwise.
+const LIMITS: &[OptionalSetting] = &[
     (2, "notify-keyspace-events", &["Kl", "KEA"]),
     (4, "max-pending", &["1", "2", "7"]),
     (4, "output-high-water", &["16kb"]),
@@ -58,12 +69,14 @@ pub(crate) struct Scenario {
     pub(crate) cores: [usize; MACHINES],
     pub(crate) events: Events,
     pub(crate) wants_sequence: bool,
-    /// Whether nodes may run the last release, which orders pipelines by default only if it has runs.
-    has_release: bool,
-    /// Every outage is a power cut. The settings then name the default storage, which the nodes are not told.
+    /// Whether some nodes run the last release, which orders pipelines by default only with a sequencer.
+    pub(crate) has_release: bool,
+    /// The settings name the default storage, which the nodes are not told.
+    implies_storage: bool,
+    /// Every outage is a power cut.
     pub(crate) cuts_power: bool,
     pub(crate) workloads: Vec<Workload>,
-    pub(crate) settings: BTreeMap<&'static str, &'static str>,
+    pub(crate) settings: Settings,
     pub(crate) turns: TurnHabits,
     pub(crate) links: LinkHabits,
     pub(crate) sync_time: Nanos,
@@ -73,8 +86,11 @@ impl Scenario {
     pub(crate) fn draw(seed: u64, options: &Options) -> Scenario {
         let chance = &mut Chance::new(seed, "scenario");
         let nodes = chance.pick(&[1, 1, 1, 1, 2, 3, 3, 3, 3, 3, 3, 3, 4, 4, 5, 6]);
-        let with_sequence = if options.spread { 4 + (seed % 3) as u8 } else { 3 };
-        let nodes = usize::from(options.nodes.unwrap_or(if options.sequence { with_sequence } else { nodes }));
+        let nodes = usize::from(options.nodes.unwrap_or(match options.eras {
+            Some(Eras::Gathered) => 3,
+            Some(Eras::Spread) => 4 + (seed % 3) as u8,
+            Some(Eras::None) | None => nodes,
+        }));
         let cores = [(); MACHINES].map(|()| {
             let most = if chance.one_in(32) || nodes == 1 { MOST_CORES as u64 } else { 3 };
             let cores = chance.magnitude(1, most) as u8;
@@ -107,35 +123,39 @@ impl Scenario {
             // A link carries at least 30 MB a second.
             window: chance.pick(&[8 << 10, 64 << 10, 1 << 20]).max(delay as usize / 32),
         };
-        let (mut settings, sync_time) = (draw_settings(nodes, chance), chance.magnitude(20 * MICRO, 4 * MILLI));
+        let (mut settings, sync_time) = (draw_some(LIMITS, chance), chance.magnitude(20 * MICRO, 4 * MILLI));
+        settings.extend((chance.one_in(5) && nodes > 1).then_some(("secret-file", SECRET_FILE)));
         // Only this workload has replies that are long enough to meet the limit.
         if workloads.contains(&Workload::Private) && chance.one_in(3) {
             settings.insert("maxmemory-clients", "1mb");
         }
+
+        let (chance, has_release) = (&mut Chance::new(seed, "modes"), options.old_program.is_some() && nodes > 2);
+        let (mut storage, mut wants_sequence) = (Storage::Default, true);
+        if chance.one_in(OTHER_MODES_ONE_IN) {
+            settings.extend(draw_some(OTHER_MODES, chance));
+            settings.extend((chance.one_in(3) && nodes > 1).then_some(("hot-key-cache", "1mb")));
+            storage =
+                chance.pick(&[Storage::Default, Storage::Unsynced, Storage::Tiered, Storage::Memory, Storage::Memory]);
+            wants_sequence = chance.one_in(2);
+        }
+        let storage = options.storage.unwrap_or(if options.power_cuts { Storage::Default } else { storage });
+        settings.extend(draw_storage(storage, nodes, chance));
         // The judges of the other workloads allow no eviction.
-        let chance = &mut Chance::new(seed, "eviction");
-        if workloads == [Workload::Searches] && settings.get("backend") != Some(&"tiered") && chance.one_in(3) {
+        if workloads == [Workload::Searches] && storage != Storage::Tiered && !options.power_cuts && chance.one_in(3) {
             let policy = chance.pick(&["volatile-lru", "volatile-random", "allkeys-lru"]);
             settings.extend([("maxmemory", "2mb"), ("maxmemory-policy", policy)]);
         }
-        // None of these gives up the order. Without a sequencer, only unordered pipelines have requests side by side.
-        let (chance, has_release) = (&mut Chance::new(seed, "order"), options.old_program.is_some());
         if has_release {
-            // The release knows that backend by another name.
-            settings.retain(|_, value| *value != "memory-single");
-        } else {
-            settings.extend(chance.one_in(8).then_some(("core-ports", "7400")));
-            settings.extend((chance.one_in(4) && nodes > 1).then_some(("hot-key-cache", "1mb")));
-            settings
-                .extend((chance.one_in(3) && nodes > 1 && !options.sequence).then_some(("ordered-pipelines", "no")));
-        }
-        if options.power_cuts {
-            settings.retain(|name, _| !["maxmemory", "maxmemory-policy"].contains(name));
-            settings.extend([("backend", "file"), ("fsync", "always")]);
+            // With these the release has no sequencer, and it knows no backend `memory-single`.
+            settings.retain(|name, _| !["core-ports", "hot-key-cache"].contains(name));
+            settings.extend((storage == Storage::Memory).then_some(("backend", "memory-sharded")));
         }
         Scenario {
             cuts_power: options.power_cuts,
-            wants_sequence: options.sequence && nodes > 1,
+            wants_sequence: nodes > 1 && options.eras.map_or(wants_sequence, |eras| eras != Eras::None),
+            // The release is in memory by default, and so is a node that may evict any key.
+            implies_storage: storage == Storage::Default && !has_release && !settings.contains_key("maxmemory-policy"),
             has_release,
             nodes,
             cores,
@@ -158,8 +178,8 @@ impl Scenario {
 
     /// What the manual promises for the pipelines of a client, which may have sent `CLIENT ORDERED on`.
     pub(crate) fn promises(&self, asks_for_order: bool) -> Vec<Demand> {
-        let is_default = !self.has_release || !self.is_cluster() || self.wants_sequence;
-        let by_setting = self.settings.get("ordered-pipelines").map_or(is_default, |value| *value == "yes");
+        let is_default = !self.has_release || self.wants_sequence;
+        let by_setting = is_default && !self.sets("pipeline-order");
         // Between two eras, the commands of a cluster may go one by one.
         let has_runs = !self.is_cluster() || self.wants_sequence && self.events == Events::None;
         let arrives_whole = self.links.split_one_in == 0;
@@ -202,28 +222,56 @@ impl Scenario {
         }
         let folder = (self.is_cluster() || self.is_on_disk()).then_some(("dir", "/node"));
         let fixed = [("io", "poll"), ("insecure", "yes"), ("spin", "0"), ("shards", "32")].into_iter().chain(folder);
-        let fixed = fixed.chain([("backend", "memory-sharded")]);
         let given = overrides.iter().map(|it| it.split_once('=').unwrap_or((it, "yes")));
         flags.extend(fixed.chain(self.settings.clone()).map(|(name, value)| (name, value.to_owned())));
-        flags.retain(|name, _| !self.cuts_power || !["backend", "fsync"].contains(name));
+        flags.retain(|name, _| !self.implies_storage || !["backend", "fsync"].contains(name));
         flags.extend(given.map(|(name, value)| (name, value.to_owned())));
         flags.iter().map(|(name, value)| format!("--{name}={value}")).collect()
     }
 }
 
-fn draw_settings(nodes: usize, chance: &mut Chance) -> BTreeMap<&'static str, &'static str> {
-    let mut settings = BTreeMap::new();
-    for (one_in, name, values) in OPTIONAL_SETTINGS {
-        settings.extend(chance.one_in(*one_in).then(|| (*name, chance.pick(values))));
+fn draw_some(optional: &[OptionalSetting], chance: &mut Chance) -> Settings {
+    let draw = |(one_in, name, values): &OptionalSetting| chance.one_in(*one_in).then(|| (*name, chance.pick(values)));
+    optional.iter().filter_map(draw).collect()
+}
+
+fn draw_storage(storage: Storage, nodes: usize, chance: &mut Chance) -> Settings {
+    match storage {
+        Storage::Default => [("backend", "file"), ("fsync", "always")].into(),
+        Storage::Unsynced => [("backend", "file"), ("fsync", chance.pick(&["1s", "never"]))].into(),
+        Storage::Tiered => {
+            let fsync = chance.pick(&["always", "always", "1s", "never"]);
+            [("backend", "tiered"), ("maxmemory", chance.pick(&["2mb", "16mb"])), ("fsync", fsync)].into()
+        }
+        Storage::Memory => match chance.below(4) {
+            0 => [("backend", "memory-single")].into(),
+            1 | 2 if nodes == 1 => [("backend", "memory-sharded"), ("maxmemory", "2mb")].into(),
+            _ => [("backend", "memory-sharded")].into(),
+        },
     }
-    let fsync = ("fsync", chance.pick(&["always", "always", "1s", "never"]));
-    match chance.below(8) {
-        0 | 1 => settings.extend([("backend", "file"), fsync]),
-        2 => settings.extend([("backend", "tiered"), ("maxmemory", chance.pick(&["2mb", "16mb"])), fsync]),
-        3 => settings.extend([("backend", "memory-single")]),
-        4 if nodes == 1 => settings.extend([("maxmemory", "2mb")]),
-        _ => {}
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[test]
+    fn most_seeds_have_the_default_modes_and_some_have_each_other_one() {
+        let options = Options::parse_from(["lockstep", "--program", "node"]);
+        let all = Vec::from_iter((1..=300).map(|seed| Scenario::draw(seed, &options)));
+        let count = |has: &dyn Fn(&Scenario) -> bool| all.iter().filter(|it| has(it)).count();
+        let is_default = |it: &Scenario| {
+            let has_flag = it.arguments(0, 1, &[]).iter().any(|flag| flag.starts_with("--backend"));
+            it.wants_sequence == it.is_cluster() && !has_flag && OTHER_MODES.iter().all(|mode| !it.sets(mode.1))
+        };
+        assert!(count(&is_default) > 180);
+        for nodes in [1..2, 2..4, 4..7] {
+            assert!(count(&|it| is_default(it) && nodes.contains(&it.nodes)) > 30, "{nodes:?}");
+        }
+        assert!(count(&|it| it.is_cluster() && !it.wants_sequence) > 20);
+        assert!(count(&|it| !it.is_on_disk()) > 20);
+        assert!(OTHER_MODES.iter().all(|mode| count(&|it| it.sets(mode.1)) > 10));
     }
-    settings.extend((chance.one_in(5) && nodes > 1).then_some(("secret-file", SECRET_FILE)));
-    settings
 }

@@ -104,10 +104,9 @@ async fn work(mut client: Client, record: &RefCell<ListRecord>, only_reads: bool
         };
         let is_paused = exchanges.iter().any(|it| it.attempt.sent < client.stage.excuses.borrow().paused_until);
         rules.retain(|rule| *rule != Demand::NoGaps || !is_paused);
-        let orders_reads = exchanges.iter().all(|it| it.attempt.sent >= client.stage.excuses.borrow().old_until);
         let sent = |((plan, exchange), is_plain)| sent_request(&client, plan, exchange, is_plain);
         let requests = plans.iter().zip(&exchanges).zip(are_plain).map(sent).collect();
-        record.borrow_mut().pipelines.push(SentPipeline { rules, orders_reads, requests });
+        record.borrow_mut().pipelines.push(SentPipeline { rules, requests });
     }
 }
 

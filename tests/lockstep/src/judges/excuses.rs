@@ -27,8 +27,6 @@ pub(crate) struct Excuses {
     pub(crate) clock_setbacks: Vec<Nanos>,
     /// When a node has ended without a hand-over.
     pub(crate) deaths: Vec<Nanos>,
-    /// Until then the cluster had the version of the last release, and made only the promises of that version.
-    pub(crate) old_until: Nanos,
     /// Whether the settings leave so little memory that `OOM` is a proper reply.
     pub(crate) is_memory_short: bool,
 }

@@ -73,22 +73,21 @@ impl ChannelHistory {
     }
 
     /// The acknowledged publications that were committed after the subscription.
-    fn due(&self, subscription: &Subscription, excuses: &Excuses) -> impl Iterator<Item = &Publication> {
+    fn due(&self, subscription: &Subscription) -> impl Iterator<Item = &Publication> {
         self.publications.values().filter(|Publication { attempt, position, .. }| {
             let is_unseen = position.zip(subscription.first_look).is_some_and(|(position, (_, len))| position > len);
-            let is_later = attempt.sent > subscription.attempt.ended || is_unseen && attempt.sent >= excuses.old_until;
+            let is_later = attempt.sent > subscription.attempt.ended || is_unseen;
             subscription.has_lasted && attempt.fate == Fate::Done && is_later
         })
     }
 
     fn judge_losses(&self, subscription: &Subscription, excuses: &Excuses) -> Option<Violation> {
         let is_troubled = |attempt: &Attempt| excuses.is_troubled(attempt.sent..attempt.ended);
-        // Only the nodes in reach learn of a subscription, and the last release reports no loss.
+        // Only the nodes in reach learn of a subscription.
         let may_go_unnoticed = |it: &Attempt| {
-            let is_unreported = is_troubled(&subscription.attempt) || it.sent < excuses.old_until;
-            is_troubled(it) && (is_unreported || excuses.is_before_death(it.sent..it.ended))
+            is_troubled(it) && (is_troubled(&subscription.attempt) || excuses.is_before_death(it.sent..it.ended))
         };
-        let mut due = self.due(subscription, excuses).map(|it| it.attempt);
+        let mut due = self.due(subscription).map(|it| it.attempt);
         let lost = due.find(|it| !subscription.messages.contains(&it.id) && !may_go_unnoticed(it))?.id;
         let requests = [subscription.attempt.id, lost].into_iter().chain(subscription.first_look.map(|(id, _)| id));
         Some(Violation::new("lost-message", format!("a connected subscriber has not got {lost}"), requests))
@@ -98,7 +97,7 @@ impl ChannelHistory {
         // A failover may lose the last events.
         let is_safe =
             |it: &&Publication| it.position.is_some() && !excuses.is_troubled(it.attempt.sent..it.attempt.ended);
-        let (least, most) = (self.due(subscription, excuses).filter(is_safe).count(), self.publications.len());
+        let (least, most) = (self.due(subscription).filter(is_safe).count(), self.publications.len());
         let events = subscription.events.filter(|events| !(least..=most).contains(events))?;
         let requests = self.publications.keys().copied().chain(subscription.first_look.map(|(id, _)| id));
         let text = format!("a subscriber has got {events} keyspace events, not {least} to {most}");

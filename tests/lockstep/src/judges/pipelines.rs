@@ -19,8 +19,6 @@ use crate::options::Demand;
 pub(crate) struct SentPipeline {
     /// What the manual promises for it, and what is demanded besides.
     pub(crate) rules: Vec<Demand>,
-    /// Whether its reads of one key must keep their order among each other. The last release does not promise that.
-    pub(crate) orders_reads: bool,
     pub(crate) requests: Vec<SentRequest>,
 }
 
@@ -99,7 +97,7 @@ fn judge_keys(pipeline: &SentPipeline) -> Option<Violation> {
     for (id, access) in pipeline.requests.iter().flat_map(accesses_of) {
         let Some((earlier, before)) = latest.insert(access.key, (id, access)) else { continue };
         let left = before.len + usize::from(before.appends);
-        if access.len < left && (pipeline.orders_reads || before.appends || access.appends) {
+        if access.len < left {
             let text = format!("list {} had {left} ids after {earlier}, but {} before {id}", access.key, access.len);
             return Some(Violation::new("key-order", text, [earlier, id]));
         }
@@ -148,8 +146,7 @@ mod tests {
     /// Beside a pipeline that appends 1 to list 0, and then 2 to list 1.
     fn broken(other: [SentRequest; 2], third_list: &[u64], rules: &[Demand]) -> Vec<&'static str> {
         let pipelines = [[done(1, 0, 0, true), done(2, 1, 0, true)], other];
-        let pipelines =
-            pipelines.map(|it| SentPipeline { rules: rules.into(), orders_reads: true, requests: it.into() });
+        let pipelines = pipelines.map(|it| SentPipeline { rules: rules.into(), requests: it.into() });
         let lists = [(0, vec![1]), (1, vec![2]), (2, third_list.to_vec())].into();
         judge(&pipelines, &lists).iter().map(|it| it.rule).collect()
     }

@@ -7,7 +7,7 @@ use crate::model::chance::Chance;
 use crate::model::time::{MILLI, NEVER, Nanos, SECOND};
 use crate::options::Events;
 use crate::scenario::{MACHINES, PEER_PORT, host};
-use crate::stage::Rush;
+use crate::stage::{Connection, Rush};
 
 /// Without a fault, the keys of a workload have moved so soon after the order.
 const LONGEST_MOVE: Nanos = 3 * SECOND;
@@ -22,7 +22,10 @@ pub(super) enum PlannedChange {
     Leases,
     Repair,
     Snapshot,
+    /// `admin backup`, into the directories of the nodes.
     Backup,
+    /// `backup --to`, through the client port.
+    Dump,
     Pause,
 }
 
@@ -41,7 +44,8 @@ impl PlannedChange {
             (Self::Leases, 1, scenario.is_cluster()),
             (Self::Repair, 1, scenario.is_cluster()),
             (Self::Snapshot, 2, scenario.is_on_disk()),
-            (Self::Backup, 1, scenario.is_on_disk()),
+            (Self::Backup, 2, scenario.is_on_disk()),
+            (Self::Dump, 2, true),
             (Self::Pause, 2, true),
         ];
         chance.weighted(&weights)
@@ -56,6 +60,7 @@ impl PlannedChange {
             Self::Drain => return drain(fleet, node, chance).await,
             Self::Together => return regroup(fleet, node, chance).await,
             Self::Pause => return pause(fleet, node, chance).await,
+            Self::Dump => return dump(fleet, node).await,
             Self::Replicas => format!("CLUSTER GRIDKV REPLICAS {}", chance.between(3, fleet.members().len() as u64)),
             Self::Leases => format!("CONFIG SET read-leases {}", chance.pick(&["yes", "yes", "no"])),
             Self::Repair => "CLUSTER GRIDKV REPAIR".into(),
@@ -73,6 +78,12 @@ pub(super) async fn restart(fleet: &Fleet, node: usize, chance: &mut Chance) {
     fleet.stage.simulation.sleep(chance.magnitude(MILLI, 2 * SECOND)).await;
     fleet.rush(chance, false).await;
     fleet.start(&[node], chance).await;
+}
+
+async fn dump(fleet: &Fleet, node: usize) {
+    if let Some(mut connection) = Connection::open(&fleet.stage, node).await {
+        connection.call_for_pages("DUMPALL").await;
+    }
 }
 
 async fn join(fleet: &Fleet, chance: &mut Chance) {

@@ -106,7 +106,7 @@ impl Fleet {
             self.allowed_exits[node].set(None);
             let arguments = scenario.arguments(node, cores, &options.set);
             let mut command = bare_command(old.unwrap_or(&options.program), "gridkv-node", &arguments);
-            // A release would refuse the flag.
+            // A program without this setting ignores the variable, and would refuse the flag.
             command.envs((scenario.is_cluster() && !scenario.wants_sequence).then_some(("GRIDKV_SEQUENCE", "off")));
             simulation.world().start(node, command);
             simulation.sleep(chance.magnitude(MICRO, 100 * MILLI)).await;

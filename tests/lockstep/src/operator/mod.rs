@@ -33,24 +33,22 @@ const DESERTED: [&str; 4] = ["connected_clients:1", "blocked_clients:0", "tracki
 
 pub(crate) async fn start_nodes(fleet: &Fleet) {
     let (stage, chance) = (&fleet.stage, &mut fleet.stage.chance("start"));
-    if stage.options.old_program.is_some() && stage.scenario.nodes > 2 {
+    if stage.scenario.has_release {
         // More than half, so that one of them takes part in the bootstrap.
         let (nodes, mut old) = (stage.scenario.nodes, fleet.old.borrow_mut());
         while old.len() <= nodes / 2 || chance.one_in(2) {
             old.insert(chance.below(nodes));
         }
-        stage.excuses.borrow_mut().old_until = NEVER;
     }
     fleet.start(&fleet.members(), chance).await;
     fleet.await_health().await;
     if stage.scenario.wants_sequence {
-        begin_sequence(fleet).await;
+        await_sequence(fleet).await;
     }
 }
 
 /// Returns when each node knows the sequencer, or why there can be none.
-async fn begin_sequence(fleet: &Fleet) {
-    fleet.order(0, "CLUSTER GRIDKV SEQUENCE ON", &[]).await;
+async fn await_sequence(fleet: &Fleet) {
     for node in fleet.members() {
         let has_begun = async || {
             let sequence = &fleet.report(node, "STATUS").await?["sequence"];
@@ -100,8 +98,7 @@ pub(crate) async fn direct(fleet: &Rc<Fleet>) {
         let has_subscribers = stage.scenario.workloads.contains(&Workload::Messages);
         stage.simulation.sleep(if has_subscribers { AFTERMATH_OF_MESSAGES } else { AFTERMATH }).await;
         stage.note("the cluster has recovered");
-        let mut excuses = stage.excuses.borrow_mut();
-        (excuses.trouble.end, excuses.old_until) = (stage.now(), excuses.old_until.min(stage.now()));
+        stage.excuses.borrow_mut().trouble.end = stage.now();
     }
     // A close that a fault excuses reaches its client before the last rush.
     stage.simulation.sleep(stage.scenario.links.delay).await;

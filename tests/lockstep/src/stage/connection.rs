@@ -97,6 +97,22 @@ impl Connection {
         self.send(&[Request::single(self.stage.next_id(), command)]).await.remove(0)
     }
 
+    /// Sends a command whose reply is a series of pages, and reads up to the `OK` or the error at its end.
+    pub(crate) async fn call_for_pages(&mut self, command: &str) {
+        let (request, sent) = (Request::single(self.stage.next_id(), command), self.stage.now());
+        if let Ok(wire) = &mut self.wire {
+            wire.output.extend(encode(command).as_bytes());
+            wire.flush();
+        }
+        let end = loop {
+            match self.next_reply(request.id, None).await {
+                Some(Reply::Text(page)) if page != "OK" => {}
+                end => break end,
+            }
+        };
+        self.conclude(&request, sent, end.as_slice(), false);
+    }
+
     /// Sends all requests at once, and waits for their replies.
     pub(crate) async fn send(&mut self, requests: &[Request]) -> Vec<Exchange> {
         let sent = self.stage.now();
