@@ -239,6 +239,24 @@ fn a_write_whose_reply_has_no_room_is_not_done() {
     }
 }
 
+/// The size of such a reply is known only when its computation ends, long after the command has run.
+#[test]
+fn a_computed_reply_that_has_no_room_is_refused_and_its_connection_goes_on() {
+    for cores in [1, 2] {
+        let node = limited(cores, &[]);
+        let mut client = node.connect();
+        for key in ["a", "b", "c"] {
+            for n in 0..14 {
+                assert!(!client.call(&[b"RPUSH".to_vec(), key.into(), value(n, MIB)]).is_error());
+            }
+            let replies = client.pipeline(&["PING", &format!("DUMP {key}"), &format!("DEL {key}")].map(words));
+            assert_refused(&replies[1]);
+            assert!(!replies[0].is_error() && !replies[2].is_error(), "{replies:?}");
+        }
+        until_all_is_back(&node);
+    }
+}
+
 #[test]
 fn keys_are_listed_in_parts_or_not_at_all() {
     let node = limited(2, &[]);

@@ -8,6 +8,8 @@
 //! collection of any size can be read. The store counts what the view really keeps, and a client that has waited so
 //! long is also closed if a full store needs that memory.
 //!
+//! A computed reply without room for its first piece becomes an error. Any other has begun, so its client is closed.
+//!
 //! A long reply of the replicated log is encoded already. It only goes in pieces, and counts wholly from the start.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -27,6 +29,7 @@ use super::limits::settle;
 use super::{ClientConnection, ConnectionKind, Connections, live, mark};
 use crate::clients::CoreParts;
 use crate::data::pace::LONG_WORK_SLICE;
+use crate::data::replies::error_reply;
 use crate::data::terms::{PIECE, ReplyTerms};
 use crate::error::PANIC_REPLY;
 
@@ -43,14 +46,16 @@ pub(crate) struct UnfinishedReply {
     reserved: Reservation,
     /// Whether `reserved` covers the bytes that it has yet to write.
     is_counted: bool,
+    /// Whether a part of it may have gone to its client, so that no error can take its place.
+    has_begun: bool,
     /// How often its client was seen with unread output.
     looks: u8,
 }
 
 impl UnfinishedReply {
     pub(crate) fn new(conn: ConnId, slot: u32, rest: LongReply) -> UnfinishedReply {
-        let (reserved, is_counted) = (Reservation::default(), rest.is_encoded());
-        UnfinishedReply { conn, slot, head: Vec::new(), rest, reserved, is_counted, looks: 0 }
+        let (reserved, is_counted, has_begun) = (Reservation::default(), rest.is_encoded(), !rest.is_computed());
+        UnfinishedReply { conn, slot, head: Vec::new(), rest, reserved, is_counted, has_begun, looks: 0 }
     }
 
     /// One of which the owner of its key has written `head`.
@@ -138,21 +143,30 @@ impl Connections {
                 table.unfinished.push_back(reply);
                 continue;
             }
-            let mut terms = ReplyTerms::for_stream(&table.budget);
+            let (mut terms, start) = (ReplyTerms::for_stream(&table.budget), conn.out.len());
             let written = catch_unwind(AssertUnwindSafe(|| write_slice(&mut reply, conn, &mut terms, until)));
+            let mut written = written.unwrap_or_else(|_| {
+                core.state.borrow_mut().metrics.panics += 1;
+                Err(PANIC_REPLY.to_owned())
+            });
+            let mut error = Vec::new();
+            if let (Err(why), false) = (&written, reply.has_begun) {
+                conn.out.truncate(start);
+                (error, written) = (error_reply(why), Ok(false));
+            }
+            reply.has_begun |= conn.out.len() > start;
             if terms.string_in_parts > reply.reserved.bytes() {
                 table.budget.count(&mut reply.reserved, terms.string_in_parts);
             }
             reply.is_counted |= terms.string_in_parts > 0;
-            core.state.borrow_mut().metrics.panics += u64::from(written.is_err());
             (any, conn.client.last_active) = (true, core.state.borrow().now);
             settle(&mut table.held, conn);
             mark(&mut table.marked, conn);
-            match written.unwrap_or_else(|_| Err(PANIC_REPLY.to_owned())) {
+            match written {
                 Ok(true) => table.unfinished.push_back(reply),
                 Ok(false) => {
                     (conn.has_long_reply, conn.long_reply_bytes) = (false, 0);
-                    table.on_made(core, reply.conn, reply.slot, Vec::new());
+                    table.on_made(core, reply.conn, reply.slot, error);
                 }
                 Err(why) => {
                     if let Some(left_out) = table.greedy.due(conn.client.last_active) {
