@@ -64,9 +64,9 @@ pub(super) struct ClientArgs {
     /// Keys of each client
     #[arg(long, default_value = "500", value_parser = count, value_name = "COUNT", help_heading = "Load")]
     keys: usize,
-    /// Operations per second of all clients together; 0 means no limit
-    #[arg(long, default_value = "2000", value_parser = units::number, value_name = "RATE", help_heading = "Load")]
-    pub(super) rate: u64,
+    /// Operations per second of all clients together; 0 means no limit [default: 2000; 400 with --fsync always]
+    #[arg(long, value_parser = units::number, value_name = "RATE", help_heading = "Load")]
+    pub(super) rate: Option<u64>,
     /// Size of a value in bytes
     #[arg(long, default_value = "100", value_parser = count, value_name = "BYTES", help_heading = "Load")]
     value_size: usize,
@@ -259,7 +259,8 @@ enum Reached {
 impl ChaosClient {
     fn new(number: usize, args: &ClientArgs, shared: Arc<SharedByClients>) -> ChaosClient {
         let nodes = shared.addresses.len();
-        let gap = (args.rate > 0).then(|| Duration::from_secs_f64(args.clients as f64 / args.rate as f64));
+        let gap =
+            args.rate.filter(|rate| *rate > 0).map(|rate| Duration::from_secs_f64(args.clients as f64 / rate as f64));
         ChaosClient {
             number,
             random: seeded(args.seed, number as u64),
@@ -659,7 +660,7 @@ mod tests {
             start: Instant::now(),
             seen: [(); 2].map(|()| Mutex::new(Observations::new(2))).into(),
         };
-        let args = ClientArgs { clients: 2, keys: 4, rate: 0, value_size: 10, seed: 1, linearizable: false };
+        let args = ClientArgs { clients: 2, keys: 4, rate: None, value_size: 10, seed: 1, linearizable: false };
         (args, ChaosClients { shared: Arc::new(shared), threads: Vec::new() })
     }
 

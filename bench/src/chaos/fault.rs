@@ -29,13 +29,13 @@ const TURN_AWAY: Duration = Duration::from_secs(2);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, serde::Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum ChaosFault {
-    /// Kill a process, and start it again: without its data, unless --fsync keeps that on disk
+    /// Kill a process, and start it again
     Kill,
-    /// Like kill; while copies are filled, also kill that process or one that sends it data
+    /// Like kill; while copies are filled, also kill that process or one that sends it data (in memory)
     KillInFill,
     /// Stop a node and start it again; up to five in a row, without a wait for complete copies
     Restart,
-    /// Like restart, but a new node takes its place: new identity, new address, no directory
+    /// Like restart, but a new node takes its place: new identity, new address, no directory (in memory)
     Redeploy,
     /// Pause a process up to five times, each time too short for the others to notice
     Blink,
@@ -49,15 +49,17 @@ pub(super) enum ChaosFault {
     Drain,
     /// No fault: keep all CPUs busy with pipelined requests, and count failovers
     Load,
-    /// Like kill, and remove the node's data or its whole directory (needs --fsync)
+    /// No fault: make a backup of the cluster into the directories of its nodes (on disk)
+    Backup,
+    /// Like kill, and remove the node's data or its whole directory (on disk)
     Wipe,
-    /// Like kill, and flip a bit in one of the node's files (needs --fsync)
+    /// Like kill, and flip a bit in one of the node's files (on disk)
     Corrupt,
-    /// Like kill, and give the node its directory from any earlier moment of the run (needs --fsync)
+    /// Like kill, and give the node its directory from any earlier moment of the run (on disk)
     Rewind,
-    /// Kill all nodes at once, and start them again (needs --fsync always)
+    /// Kill all nodes at once, and start them again (on disk, with --fsync always)
     Blackout,
-    /// Fill the disks of some nodes, or of all; then remove keys, and make room (needs --fsync and root)
+    /// Fill the disks of some nodes, or of all; then remove keys, and make room (on disk; needs root)
     FullDisk,
     /// Fill some nodes, or all, with collections up to --maxmemory, and restart one; then remove them
     FullMemory,
@@ -65,7 +67,7 @@ pub(super) enum ChaosFault {
     Busy,
     /// Keep all nodes at 95 % of --maxmemory, with big commands, a feed reader, restarts and eight busy loops
     Squeeze,
-    /// After all other faults: an old directory returns with a node that was down (needs --fsync and --nodes 3)
+    /// After all other faults: an old directory returns with a node that was down (on disk; needs --nodes 3)
     OldMajority,
     /// Put the nodes into three zones; kill all nodes of one, and start them again
     ZoneLoss,
@@ -75,7 +77,7 @@ pub(super) enum ChaosFault {
     SlowCpu,
     /// Delay all packets to a node by 300 ms (needs root)
     SlowNetwork,
-    /// Freeze the disk of a node for 300 ms in every 330, and at last for seconds (needs --fsync and root)
+    /// Freeze the disk of a node for 300 ms in every 330, and at last for seconds (on disk; needs root)
     SlowDisk,
 }
 
@@ -113,21 +115,30 @@ impl ChaosFault {
             ChaosFault::Partition => Damage::Cut,
             ChaosFault::Join | ChaosFault::Drain => Damage::Move,
             ChaosFault::Load => Damage::Strain,
-            ChaosFault::FullDisk | ChaosFault::FullMemory | ChaosFault::Busy => Damage::Pressure,
+            ChaosFault::FullDisk | ChaosFault::FullMemory | ChaosFault::Busy | ChaosFault::Backup => Damage::Pressure,
             ChaosFault::Squeeze | ChaosFault::OldMajority | ChaosFault::Blackout => Damage::Pressure,
             ChaosFault::ZoneLoss | ChaosFault::BrokenLink => Damage::Pressure,
             ChaosFault::SlowCpu | ChaosFault::SlowNetwork | ChaosFault::SlowDisk => Damage::Pressure,
         }
     }
 
+    /// Whether it rests on nodes that start without their data.
+    pub(super) fn needs_memory(self) -> bool {
+        matches!(self, ChaosFault::KillInFill | ChaosFault::Redeploy)
+    }
+
     /// Refuses a fault that cannot happen to nodes on disk, or to nodes in memory.
     pub(super) fn check_storage(self, fsync: Option<&str>) -> Result<(), RunFailure> {
-        let is_on_disk = fsync.is_some();
-        let why = match self {
-            ChaosFault::Blackout if fsync != Some("always") => "needs --fsync always",
-            ChaosFault::Wipe | ChaosFault::Corrupt | ChaosFault::Rewind if !is_on_disk => "needs --fsync",
-            ChaosFault::FullDisk | ChaosFault::OldMajority | ChaosFault::SlowDisk if !is_on_disk => "needs --fsync",
-            ChaosFault::KillInFill | ChaosFault::Redeploy if is_on_disk => "needs nodes in memory: leave out --fsync",
+        use ChaosFault::*;
+        let needs_disk =
+            matches!(self, Backup | Blackout | Wipe | Corrupt | Rewind | FullDisk | OldMajority | SlowDisk);
+        let why = match fsync {
+            None if needs_disk => {
+                "needs nodes on disk: leave out --in-memory, --embedded, --replication leaderless, and the faults \
+                 kill-in-fill and redeploy"
+            }
+            Some(_) if self.needs_memory() => "needs nodes in memory: leave out --fsync",
+            Some(when) if self == Blackout && when != "always" => "needs --fsync always",
             _ => return Ok(()),
         };
         Err(RunFailure::Usage(format!("{} {why}", self.name())))
@@ -190,7 +201,7 @@ impl ChaosFault {
             ChaosFault::Busy => [2000, 3000],
             ChaosFault::ZoneLoss | ChaosFault::BrokenLink => [3000, 15_000],
             ChaosFault::SlowCpu | ChaosFault::SlowNetwork | ChaosFault::SlowDisk => [3000, 8000],
-            ChaosFault::OldMajority | ChaosFault::Blackout => [0, 0],
+            ChaosFault::OldMajority | ChaosFault::Blackout | ChaosFault::Backup => [0, 0],
             ChaosFault::Kill | ChaosFault::KillInFill | ChaosFault::Restart | ChaosFault::Redeploy => [0, 0],
             ChaosFault::Join | ChaosFault::Drain => [0, 0],
             ChaosFault::Wipe | ChaosFault::Corrupt | ChaosFault::Rewind => [0, 0],
@@ -238,7 +249,7 @@ impl ChaosFault {
             }),
             ChaosFault::Drain => hit.iter().try_for_each(|&node| begin_drain(scene.nodes, node)),
             ChaosFault::Load | ChaosFault::Squeeze | ChaosFault::Busy | ChaosFault::Blackout => Ok(()),
-            ChaosFault::FullDisk | ChaosFault::FullMemory | ChaosFault::OldMajority => Ok(()),
+            ChaosFault::FullDisk | ChaosFault::FullMemory | ChaosFault::OldMajority | ChaosFault::Backup => Ok(()),
             ChaosFault::ZoneLoss | ChaosFault::BrokenLink => Ok(()),
             ChaosFault::SlowCpu | ChaosFault::SlowNetwork | ChaosFault::SlowDisk => Ok(()),
         }
@@ -272,7 +283,7 @@ impl ChaosFault {
                 nodes.wait(WHOLE, asked, what, || copies::are_spread(nodes)?.then_some(()))?;
             }
             ChaosFault::Load | ChaosFault::Squeeze | ChaosFault::Busy | ChaosFault::Blackout => {}
-            ChaosFault::FullDisk | ChaosFault::FullMemory | ChaosFault::OldMajority => {}
+            ChaosFault::FullDisk | ChaosFault::FullMemory | ChaosFault::OldMajority | ChaosFault::Backup => {}
             ChaosFault::ZoneLoss | ChaosFault::BrokenLink => {}
             ChaosFault::SlowCpu | ChaosFault::SlowNetwork | ChaosFault::SlowDisk => {}
         }
@@ -313,6 +324,10 @@ impl ChaosFault {
             ChaosFault::FullDisk => pressure::full_disk::run(scene, hit, lasts),
             ChaosFault::FullMemory => pressure::full_memory::run(scene, hit, lasts),
             ChaosFault::Busy => pressure::busy::run(scene, hit[0], nth, lasts),
+            ChaosFault::Backup => {
+                pressure::back_up(scene, hit[0], nth);
+                Ok(())
+            }
             ChaosFault::Squeeze => pressure::squeeze::run(scene, lasts),
             ChaosFault::Blackout => {
                 scene.nodes.kill_at_once(hit)?;

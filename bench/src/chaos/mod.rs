@@ -100,9 +100,12 @@ pub(crate) struct ChaosArgs {
     /// Replication mode. Under the log, every history must be linearizable [default: that of the nodes]
     #[arg(long, value_enum, value_name = "MODE")]
     replication: Option<ClusterMode>,
-    /// Keep the nodes' data on disk, with this --fsync: always, never, or a time [default: in memory]
+    /// When the nodes sync their data to disk: always, never, or a time [default: always]
     #[arg(long, value_name = "WHEN")]
     fsync: Option<String>,
+    /// Keep the nodes' data in memory. So do --embedded, --replication leaderless, and the faults that need it
+    #[arg(long, conflicts_with = "fsync")]
+    in_memory: bool,
     /// Give the nodes a secret and this transport. All links must use it before each fault, and at the end
     #[arg(long, value_enum, value_name = "NAME")]
     peer_transport: Option<LinkTransport>,
@@ -169,6 +172,15 @@ pub(crate) fn run(args: ChaosArgs) -> Result<(), RunFailure> {
     let mut random = seeded(args.load.seed, u64::MAX);
     let mut planned = schedule::plan(&args.faults, args.nodes, args.replicas, args.lasts, args.shuffle, &mut random)?;
     planned.iter_mut().for_each(|planned| planned.stay_dead(args.dead_for));
+    let is_in_memory = args.in_memory
+        || args.embedded
+        || args.replication == Some(ClusterMode::Leaderless)
+        || planned.iter().any(|planned| planned.fault.needs_memory());
+    if !is_in_memory {
+        args.fsync.get_or_insert_with(|| "always".to_owned());
+    }
+    // Each client waits for its replies, and so for a sync in each write.
+    let rate = *args.load.rate.get_or_insert(if args.fsync.as_deref() == Some("always") { 400 } else { 2000 });
     planned.iter().try_for_each(|planned| planned.fault.check_storage(args.fsync.as_deref()))?;
     let count = args.nodes + schedule::joins(&args.faults);
     let impairment = Impairment { round_trip: args.round_trip, loss: args.loss };
@@ -224,12 +236,7 @@ pub(crate) fn run(args: ChaosArgs) -> Result<(), RunFailure> {
     let result = course::run(&args, &planned, scene, keeps_directories).and_then(|record| {
         let nodes = &*scene.nodes;
         let mut verdict = Verdict::default();
-        let load = AskedLoad {
-            clients: args.load.clients(),
-            rate: args.load.rate,
-            mode: record.mode,
-            do_keys_move: args.regroup,
-        };
+        let load = AskedLoad { clients: args.load.clients(), rate, mode: record.mode, do_keys_move: args.regroup };
         verdict.judge(&record, planned.len(), load);
         args.entries.check(nodes, &mut verdict)?;
         if args.fsync.is_some() {

@@ -255,11 +255,12 @@ impl Verdict {
         self.check("nodes reached", unreached == 0, format!("{unreached} connections to nodes that were up failed"));
         self.check("clear errors", silent == 0, format!("{silent} requests to nodes that were up had no answer"));
         // Beside long work and busy loops, at a disk that hangs, or while all nodes start, an operation may wait.
-        let may_wait = [ChaosFault::Busy, ChaosFault::Squeeze, ChaosFault::Blackout];
+        let may_wait = [ChaosFault::Backup, ChaosFault::Busy, ChaosFault::Squeeze, ChaosFault::Blackout];
         let (waiting, others): (Vec<_>, Vec<_>) =
             incidents.iter().partition(|one| may_wait.contains(&one.fault) || one.fault == ChaosFault::SlowDisk);
         let mut beside = Observations::default();
-        waiting.iter().filter(|one| one.fault == ChaosFault::Busy).for_each(|one| beside.add(&one.during.seen));
+        let is_long_work = |fault| matches!(fault, ChaosFault::Backup | ChaosFault::Busy);
+        waiting.iter().filter(|one| is_long_work(one.fault)).for_each(|one| beside.add(&one.during.seen));
         if !beside.counts.is_empty() {
             self.check("errors beside long work", beside.errors.is_empty(), beside.errors_in_words());
         }

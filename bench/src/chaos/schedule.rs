@@ -97,7 +97,11 @@ pub(super) fn plan(
             Damage::Death => (replicas - 1) / 2,
             // The nodes wait for each other.
             Damage::Handover => nodes,
-            Damage::Pressure if matches!(word.fault, ChaosFault::Busy | ChaosFault::OldMajority) => 1,
+            Damage::Pressure
+                if matches!(word.fault, ChaosFault::Backup | ChaosFault::Busy | ChaosFault::OldMajority) =>
+            {
+                1
+            }
             Damage::Pressure if word.fault.needs_workaround() => 1,
             Damage::Pressure => nodes,
             Damage::Stillness | Damage::Cut | Damage::Move | Damage::Strain => nodes - 1,

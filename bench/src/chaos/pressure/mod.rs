@@ -93,6 +93,14 @@ fn check_recovery(scene: &mut Scene<'_>) {
     }
 }
 
+/// Has a node make the `nth` backup of the cluster, and checks that it succeeds at the first try.
+pub(super) fn back_up(scene: &mut Scene<'_>, at: usize, nth: usize) {
+    let began = Instant::now();
+    let made = insist(scene.nodes, at, &[format!("CLUSTER GRIDKV BACKUP chaos-{nth}")], Duration::ZERO);
+    let took = format!("node {at} has made one in {:.1} s", began.elapsed().as_secs_f64());
+    scene.findings.check("backup", made.is_ok(), made.err().unwrap_or(took));
+}
+
 /// Stops a node politely, starts it again, and checks that it gets its copies back. Returns whether it did.
 fn restart(scene: &mut Scene<'_>, at: usize) -> Result<bool, RunFailure> {
     let (nodes, deadline) = (&mut *scene.nodes, Instant::now() + WHOLE);
