@@ -162,7 +162,7 @@ pub(crate) struct ChaosArgs {
     json: bool,
 }
 
-pub(crate) fn run(args: ChaosArgs) -> Result<(), RunFailure> {
+pub(crate) fn run(mut args: ChaosArgs) -> Result<(), RunFailure> {
     if args.hot_key_cache {
         hot_keys::check_args(&args)?;
     }
