@@ -87,8 +87,7 @@ pub enum Error {
     /// The key holds another type. Nothing was changed; use another key, or delete this one.
     #[error("WRONGTYPE Operation against a key holding the wrong kind of value")]
     WrongType,
-    /// The keys of a call or a transaction are in several shards of a leaderless cluster, or of one below version 8.
-    /// Nothing was changed.
+    /// The keys of a call or a transaction are in several shards of a leaderless cluster. Nothing was changed.
     #[error("the keys are in several shards; keep them in one with `together`, or with a hash tag: {{jobs}}:new")]
     CrossShard,
     /// A key that a transaction watches has changed. Nothing was done.

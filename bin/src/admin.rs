@@ -215,10 +215,6 @@ pub(crate) fn run(request: &Request) -> Result<String, Refusal> {
     };
     if [SHUTDOWN, SHARE].contains(&request.word.as_str()) {
         let ask = |words: &[&str]| match ask(&[&["CLUSTER", "GRIDKV"], words].concat())? {
-            FeedReply::Error(text) if request.word == SHUTDOWN && text.contains("unknown word") => {
-                Err(Refusal::new(format!("{} runs an older program, which cannot stop its cluster", access.node))
-                    .with_hint("ask a node with the new program, or send SHUTDOWN NOW to each node"))
-            }
             FeedReply::Error(text) => Err(refused(text)),
             FeedReply::Value(Some(text)) => from_json(&text, access),
             _ => from_json(&[], access),
@@ -230,10 +226,6 @@ pub(crate) fn run(request: &Request) -> Result<String, Refusal> {
     }
     if request.word == together::WORD {
         return request.together.run(request.json, |words| match ask(&[&["CLUSTER", "GRIDKV"], words].concat())? {
-            FeedReply::Error(text) if text.contains("unknown word") || text.contains("cluster support disabled") => {
-                Err(Refusal::new(format!("{} runs an older program, whose rules cannot change", access.node))
-                    .with_hint("restart each node with the new program, and run `gridkv-node admin upgrade`"))
-            }
             FeedReply::Error(text) => Err(refused(text)),
             FeedReply::Value(Some(text)) => from_json(&text, access),
             _ => from_json(&[], access),
@@ -249,7 +241,7 @@ pub(crate) fn run(request: &Request) -> Result<String, Refusal> {
                 cost = serde_json::from_slice::<Value>(&text).unwrap_or_default()["cost"].clone()
             }
             FeedReply::Error(text) if request.is_dry_run => return Err(refused(text)),
-            // An older node does not know the question. Any other refusal comes again for the order.
+            // A refusal comes again for the order.
             _ => {}
         }
     }
@@ -320,17 +312,6 @@ pub(crate) fn run(request: &Request) -> Result<String, Refusal> {
         }
     }
     match answer {
-        FeedReply::Error(text)
-            if [REPLICATION, SEQUENCE].contains(&&*request.word) && text.contains("unknown word") =>
-        {
-            let lacking = if request.word == SEQUENCE { SEQUENCE } else { "replicated log" };
-            Err(Refusal::new(format!("{} runs an older program, which has no {lacking}", access.node))
-                .with_hint("restart each node with the new program, and run `gridkv-node admin upgrade`"))
-        }
-        FeedReply::Error(text) if request.word == UPGRADE && text.contains("unknown word") => {
-            Err(Refusal::new(format!("{} runs an older program, which cannot raise the cluster version", access.node))
-                .with_hint("restart each node with the new program first"))
-        }
         FeedReply::Error(text) => Err(refused(text)),
         FeedReply::Value(text) => {
             let value = from_json(&text.unwrap_or_default(), access)?;
@@ -516,7 +497,7 @@ fn with_access(mut value: Value, access: &NodeAccess) -> Value {
     value
 }
 
-/// What carries the links of the node, and which of them stay on TCP. Older nodes have only TCP, and say nothing.
+/// What carries the links of the node, and which of them stay on TCP.
 fn transport(used: &Value) -> String {
     let Some(chosen) = used["chosen"].as_str().filter(|chosen| *chosen != "tcp") else { return "tcp".to_owned() };
     let moved = format!("{} on {} links", plain(&used["chosen"]), plain(&used["links"][chosen]));
@@ -567,8 +548,7 @@ fn version(value: &Value) -> String {
         (Some(version), Some(highest)) if version < highest => {
             format!("{version}; this node's program speaks {highest}")
         }
-        (Some(version), _) => version.to_string(),
-        _ => "6; this node runs an older program".to_owned(),
+        _ => plain(&value["version"]),
     }
 }
 
@@ -579,8 +559,7 @@ fn status(value: &Value) -> String {
         ("cluster", at("/cluster")),
         ("epoch", at("/epoch")),
         ("version", version(value)),
-        // A node with an older program does not say, and has no other mode.
-        ("replication", value.get("replication").map_or("leaderless".to_owned(), plain)),
+        ("replication", at("/replication")),
         ("this node", this_node(value)),
         ("leader", at("/leader")),
         ("voters", at("/voters")),
@@ -904,9 +883,8 @@ mod tests {
 
     #[test]
     fn the_status_says_whether_the_cluster_can_be_upgraded() {
-        assert_eq!(version(&json!({"version": 6, "highest_version": 7})), "6; this node's program speaks 7");
-        assert_eq!(version(&json!({"version": 7, "highest_version": 7})), "7");
-        assert_eq!(version(&json!({})), "6; this node runs an older program");
+        assert_eq!(version(&json!({"version": 10, "highest_version": 11})), "10; this node's program speaks 11");
+        assert_eq!(version(&json!({"version": 11, "highest_version": 11})), "11");
     }
 
     #[test]

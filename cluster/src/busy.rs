@@ -24,7 +24,7 @@ use bytes::{Buf, BufMut};
 use gridkv_engine::Millis;
 
 use crate::ids::NodeNo;
-use crate::map::{LOG_2_VERSION, Map};
+use crate::map::Map;
 use crate::planted::{Bug, Planted};
 
 /// A core that is late by so much is announced.
@@ -114,10 +114,9 @@ pub struct BusyNotice {
 }
 
 impl BusyNotice {
-    /// The notice of a member, without cores so far, and the addresses of the others. `None` if the cluster's version
-    /// has no heartbeats.
+    /// The notice of a member, without cores so far, and the addresses of the others.
     pub fn of_member(map: &Map, me: NodeNo) -> Option<(BusyNotice, Vec<SocketAddr>)> {
-        let boot = map.present().find(|member| member.no == me && map.version >= LOG_2_VERSION)?.about.boot;
+        let boot = map.present().find(|member| member.no == me)?.about.boot;
         let others = map.present().filter(|member| member.no != me).map(|member| member.about.peer).collect();
         Some((BusyNotice { cluster: map.cluster, boot, life: me, cores: Vec::new(), held_up: Vec::new() }, others))
     }
@@ -187,19 +186,16 @@ mod tests {
     }
 
     #[test]
-    fn each_seed_but_the_sender_gets_one_heartbeat_at_any_version() {
-        let (mut map, gone) = (three(), SocketAddr::from(([10, 9, 9, 9], 7380)));
+    fn each_seed_but_the_sender_gets_one_heartbeat() {
+        let (map, gone) = (three(), SocketAddr::from(([10, 9, 9, 9], 7380)));
         let seeds = [map.members[0].about.peer, map.members[1].about.peer, gone];
         let called = |map: &Map, me| BusyNotice::for_seeds(map, NodeNo(me), &seeds).map(|(_, to)| to);
-        assert_eq!(called(&map, 2), Some(vec![seeds[0], gone]));
-        map.version = LOG_2_VERSION;
         assert_eq!((called(&map, 2), called(&map, 0)), (Some(vec![gone]), None));
     }
 
     #[test]
-    fn a_notice_has_its_recorded_bytes_and_needs_its_version() {
-        assert_eq!(BusyNotice::of_member(&three().with_log(), NodeNo(2)), None);
-        let map = Map { version: LOG_2_VERSION, ..three() };
+    fn a_notice_has_its_recorded_bytes() {
+        let map = three();
         let (own, others) = BusyNotice::of_member(&map, NodeNo(2)).unwrap();
         assert_eq!(others, [1, 3].map(|no| map.member(NodeNo(no)).unwrap().about.peer));
         let notice = BusyNotice { cores: vec![(0, CoreStall::Busy), (3, CoreStall::Stuck)], ..own.clone() };

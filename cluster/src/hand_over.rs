@@ -1,4 +1,4 @@
-//! The words of a planned change of primaries, in which each primary first ends its open work (version 10).
+//! The words of a planned change of primaries, in which each primary first ends its open work.
 //!
 //! ```text
 //!   leader ── HandOverOrder, repeated ──▶ all cores of all nodes: requests of these shards get more time

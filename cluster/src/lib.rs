@@ -11,6 +11,7 @@
 //! | [`membership`] | which nodes are alive, suspect, down or left: SWIM, with a boot number for each life of a node |
 //! | [`busy`] | whether a late core is busy or stuck, and how its node says so |
 //! | [`map`] | which lives hold each shard, and how one map follows from another |
+//! | [`migrations`] | what becomes of the stored maps and votes of older cluster versions |
 //! | [`register`] | which map holds: CASPaxos among a few voters |
 //! | [`planner`] | what should change: placement by weighted rendezvous, few moves, voters, the dead |
 //! | [`replication`] | the machines of a core: which replication mode gets their inputs |
@@ -54,6 +55,7 @@ pub mod learning;
 pub mod log;
 pub mod map;
 pub mod membership;
+pub mod migrations;
 pub mod outbox;
 pub mod planner;
 pub mod planted;

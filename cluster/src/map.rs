@@ -28,14 +28,13 @@
 // rkyv's derive copies the fields of enum variants without their docs.
 #![allow(missing_docs)]
 
-mod bytes;
+pub(crate) mod bytes;
 mod catalog;
+mod change;
 mod lineage;
 mod numbers;
 mod primaries;
-mod proposal;
 mod queries;
-mod released;
 mod returns;
 mod sequence;
 mod sizes;
@@ -50,10 +49,9 @@ use rkyv::{Archive, Deserialize, Serialize};
 use crate::ids::{NodeId, NodeNo};
 #[doc(hidden)]
 pub use catalog::{CatalogLog, CatalogRecord, CatalogStep};
+pub use change::MapChange;
 #[doc(hidden)]
 pub use lineage::MapLineage;
-pub use proposal::{ClusterFollowing, MapProposal};
-pub use released::{ReleasedMap, ReleasedPlacement};
 #[doc(hidden)]
 pub use returns::NodeReturns;
 #[doc(hidden)]
@@ -62,9 +60,8 @@ pub(crate) use sizes::majority;
 #[cfg(test)]
 pub(crate) use switching::testing as switch_testing;
 pub use switching::{ModeSwitch, SwitchStage, SwitchStep};
-pub use version::{
-    HIGHEST_VERSION, LEADERLESS_VERSION, LOG_2_VERSION, LOG_3_VERSION, LOG_4_VERSION, LOG_5_VERSION, LOG_VERSION,
-};
+pub(crate) use version::check_program;
+pub use version::{HIGHEST_VERSION, OLDEST_VERSION};
 
 /// Most members of a cluster.
 pub const MAX_MEMBERS: usize = 1024;
@@ -172,7 +169,7 @@ pub enum Stage {
     ReadNew,
 }
 
-/// The databases of a cluster that has not chosen another number, and of any below version 10.
+/// The databases of a cluster that has not chosen another number.
 const DEFAULT_DATABASES: u8 = gridkv_engine::database::Database::COUNT as u8;
 
 /// The replicas of a shard.
@@ -195,9 +192,11 @@ pub struct Placement {
     pub primary: NodeNo,
     /// The shard epoch in which it was named.
     pub primary_epoch: u64,
-    /// The part of its [term](Placement::term) that tells maps of one epoch apart; 0 if it was named before version 8.
+    /// The part of its [term](Placement::term) that tells maps of one epoch apart. A stored term may have none: 0.
+    #[doc(hidden)]
     pub term_tag: u32,
-    /// The epoch in which `losses` has last risen, from version 8 on; otherwise 0.
+    /// The epoch in which `losses` has last risen under the log; 0 if that is not known.
+    #[doc(hidden)]
     pub loss_epoch: u64,
 }
 
@@ -214,7 +213,11 @@ impl Placement {
         if self.primary != NodeNo(0) {
             return self.replicas.iter().find(|r| r.node == self.primary && !r.filling).map(|r| r.node);
         }
-        self.first_if_complete()
+        let first = match self.stage {
+            Stage::ReadNew => self.new_set().first().copied(),
+            _ => self.replicas.first().copied(),
+        };
+        first.filter(|r| !r.filling).map(|r| r.node)
     }
 }
 
@@ -296,6 +299,15 @@ impl std::fmt::Display for ReplicationMode {
     }
 }
 
+/// A cluster that copies a Redis or Valkey server. Only that server's changes are written, and no key ends by itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct ClusterFollowing {
+    /// The node that has the link.
+    pub by: NodeId,
+    /// Whether the cluster has all data of some moment of that server.
+    pub is_whole: bool,
+}
+
 /// The whole map.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Map {
@@ -319,8 +331,7 @@ pub struct Map {
     pub placements: Vec<Placement>,
     /// How copies are kept equal.
     pub replication: ReplicationMode,
-    /// The cluster version: 6, or 7 if the cluster was founded with the replicated log or was upgraded. The program of
-    /// every member speaks it.
+    /// The cluster version. The program of every member speaks it.
     pub version: u16,
     /// The switch from leaderless replication to the log.
     pub switch: ModeSwitch,
@@ -397,48 +408,6 @@ pub enum Transition {
     AcceptLoss,
 }
 
-/// The possible changes of a map.
-#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
-pub enum MapChange {
-    /// Begins a new life of a node. It changes only the epoch if that has no free number for the life.
-    Admit(Candidate),
-    /// A life has ended, or the cluster continues without it.
-    Lose(NodeNo),
-    /// As [`MapChange::Lose`], but only if the map has not changed since the decision. A node that was paused for
-    /// a while does not know which nodes have returned since.
-    GiveUp {
-        /// The life.
-        life: NodeNo,
-        /// The epoch of the map at the decision.
-        epoch: u64,
-    },
-    /// Whether to move a node's shards away. `false` cancels it.
-    Drain(NodeNo, bool),
-    /// Ends a life because its node stops. Refused while this would lose data ([`Map::needing`]): if several nodes
-    /// leave at once, only as many may go as can be spared.
-    Leave {
-        /// The life.
-        life: NodeNo,
-        /// Whether the node will return as another life.
-        returns: bool,
-    },
-    /// Begins to change the voters to these seats.
-    Voters(Vec<NodeNo>),
-    /// Ends the change of voters.
-    VotersDone,
-    /// Changes of placements. Those whose epoch matches are applied.
-    Steps(Vec<ShardStep>),
-    /// Goes on without a majority of the voters, on an operator's word that it is lost: one life votes alone, and
-    /// all lives that it cannot reach are given up. The former voters are not asked
-    /// (`docs/internals/protocols/map.md`).
-    TakeOver {
-        /// The life that votes from now on.
-        life: NodeNo,
-        /// The lives that it can reach.
-        reachable: Vec<NodeNo>,
-    },
-}
-
 /// Why a change was refused. The map is unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MapRefusal {
@@ -500,7 +469,7 @@ impl Map {
             next_no: 2,
             placements: vec![placement; usize::from(shards)],
             replication: ReplicationMode::Leaderless,
-            version: LEADERLESS_VERSION,
+            version: HIGHEST_VERSION,
             switch: ModeSwitch::default(),
             following: None,
             returns: NodeReturns::default(),
@@ -551,66 +520,6 @@ impl Map {
     fn others(&self, set: &[Replica], life: NodeNo, counts: &impl Fn(NodeNo) -> bool) -> usize {
         let is_there = |no: NodeNo| no != life && counts(no) && self.member(no).is_some_and(|m| !m.is_over());
         set.iter().filter(|r| !r.filling && is_there(r.node)).count()
-    }
-
-    /// Returns the map after a change.
-    ///
-    /// # Errors
-    /// A [`MapRefusal`]. The result depends only on the map and the change, so every node gets the same map.
-    #[doc(hidden)]
-    pub fn apply(&self, change: &MapChange) -> Result<Map, MapRefusal> {
-        let mut next = self.clone();
-        next.epoch += 1;
-        // The first release stored `cores` in the place of `core_ports`, and zeros in those of `cores` and `storage`.
-        // Decoding must not mend that: the register compares the bytes of maps.
-        for about in next.members.iter_mut().map(|member| &mut member.about).filter(|about| about.cores == 0) {
-            about.cores = std::mem::take(&mut about.core_ports);
-        }
-        match change {
-            MapChange::Admit(candidate) => next.admit(candidate)?,
-            MapChange::GiveUp { epoch, .. } if *epoch != self.epoch => return Err(MapRefusal::Stale),
-            MapChange::Lose(no) | MapChange::GiveUp { life: no, .. } => {
-                next.known(*no)?;
-                next.note_replaced(*no);
-                next.lose(*no);
-            }
-            MapChange::Drain(no, draining) => {
-                let member = next.known(*no)?;
-                if member.is_over() {
-                    return Err(invalid("this life of the node is over"));
-                }
-                member.standing = if *draining { Standing::Draining } else { Standing::Up };
-            }
-            MapChange::Leave { life, returns } => {
-                if next.known(*life)?.is_over() {
-                    return Err(MapRefusal::Stale);
-                }
-                let needing = self.needing(*life, |_| true).max(self.moving_with(*life, |_| true));
-                if needing > 0 {
-                    return Err(MapRefusal::Needed(needing));
-                }
-                next.end(*life, if *returns { Standing::Away } else { Standing::Lost });
-            }
-            MapChange::Voters(seats) => next.begin_voters(seats)?,
-            MapChange::VotersDone => {
-                if next.next_voters.is_empty() {
-                    return Err(MapRefusal::Stale);
-                }
-                next.voters = std::mem::take(&mut next.next_voters);
-            }
-            MapChange::Steps(steps) => next.take_steps(steps)?,
-            MapChange::TakeOver { life, reachable } => {
-                next.epoch = self.epoch + TAKEOVER_EPOCHS * u64::from(life.0);
-                next.take_over(*life, reachable)?;
-            }
-        }
-        next.cancel_switch();
-        next.settle_primaries();
-        next.forget_lost();
-        next.rest_numbers(self);
-        next.settle_era(self);
-        debug_assert_eq!(next.check(), Ok(()));
-        Ok(next)
     }
 
     fn known(&mut self, no: NodeNo) -> Result<&mut Member, MapRefusal> {
@@ -832,7 +741,7 @@ impl Map {
                 // Now, while the map still tells complete replicas from filling ones.
                 Transition::AcceptLoss => {
                     self.begin_term(shard);
-                    self.placements[shard].loss_epoch = if self.has_lineage() { epoch } else { 0 };
+                    self.placements[shard].loss_epoch = epoch;
                     // One of them may have what is missing.
                     self.returns.replaced.clear();
                     if self.needs_leaving_copy(&self.placements[shard]) {
@@ -915,8 +824,7 @@ impl Map {
         ensure(self.members.iter().all(|m| m.no.0 < self.next_no && m.no.0 > 0), "numbers were given")?;
         ensure(!self.voters.is_empty() && self.voters.len() <= 5 && self.next_voters.len() <= 5, "there are voters")?;
         ensure(self.placements.len().is_power_of_two() && self.placements.len() <= 16384, "shards are a power of two")?;
-        let least = if self.replication == ReplicationMode::Log { LOG_VERSION } else { LEADERLESS_VERSION };
-        ensure((least..=HIGHEST_VERSION).contains(&self.version), "the version fits the replication mode")?;
+        ensure((OLDEST_VERSION..=HIGHEST_VERSION).contains(&self.version), "this program speaks the version")?;
         ensure(self.is_switch_sound(), "a member switches a leaderless cluster")?;
         let left_out = self.left_out.iter().map(|it| usize::from(it.shard)).chain([self.placements.len()]);
         ensure(left_out.is_sorted_by(|one, next| one < next), "the shards that are left out are in order")?;

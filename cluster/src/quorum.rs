@@ -20,7 +20,7 @@
 
 use crate::ids::NodeNo;
 pub use crate::map::Quorums;
-use crate::map::{MAX_COPIES, Placement, ReleasedPlacement, Replica, Stage};
+use crate::map::{MAX_COPIES, Placement, Replica, Stage};
 
 /// How many answers an operation asks for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -50,17 +50,8 @@ impl Level {
     /// than half of the replicas. Where fewer make a quorum (`w` of all, `r` of one) an orderer whose time is over
     /// would ask itself alone, and what it writes, which nobody will confirm, would lie in its own copy above what the
     /// new one has acknowledged.
-    pub fn ordered(self, placement: &ReleasedPlacement, quorums: Quorums) -> Level {
-        self.ordered_among(placement.read_set().len(), quorums)
-    }
-
-    /// The same for the map that a node works with.
-    #[doc(hidden)]
-    pub fn ordered_in(self, placement: &Placement, quorums: Quorums) -> Level {
-        self.ordered_among(placement.read_set().len(), quorums)
-    }
-
-    fn ordered_among(self, n: usize, quorums: Quorums) -> Level {
+    pub fn ordered(self, placement: &Placement, quorums: Quorums) -> Level {
+        let n = placement.read_set().len();
         let (quorum, half) = (quorums.of(n).1, n / 2 + 1);
         match self.at_least(quorum) {
             Level::Quorum if quorum < half => Level::Exactly(half as u8),
@@ -272,17 +263,17 @@ mod tests {
         let levels = [Level::One, Level::Quorum, Level::All, Level::Exactly(1), Level::Exactly(2), Level::Exactly(3)];
         let (two, all) = (Level::Exactly(2), [Level::All, Level::Exactly(3)]);
         let one_read = Quorums { n: 4, w: 4, r: 1 };
-        assert_eq!(levels.map(|l| l.ordered_in(&placement, one_read)), [two, two, all[0], two, two, all[1]]);
+        assert_eq!(levels.map(|l| l.ordered(&placement, one_read)), [two, two, all[0], two, two, all[1]]);
         let quorum = Level::Quorum;
-        assert_eq!(levels.map(|l| l.ordered_in(&placement, Q)), [quorum, quorum, all[0], quorum, quorum, all[1]]);
+        assert_eq!(levels.map(|l| l.ordered(&placement, Q)), [quorum, quorum, all[0], quorum, quorum, all[1]]);
         // Half of the set that is read: the new one, which may be larger.
         (placement.stage, placement.joining) = (Stage::WriteBoth, Some(NodeNo(4)));
-        assert_eq!(quorum.ordered_in(&placement, one_read), two);
+        assert_eq!(quorum.ordered(&placement, one_read), two);
         placement.stage = Stage::ReadNew;
-        assert_eq!(quorum.ordered_in(&placement, one_read), Level::Exactly(3));
+        assert_eq!(quorum.ordered(&placement, one_read), Level::Exactly(3));
         (placement.stage, placement.joining) = (Stage::Normal, None);
         placement.replicas.truncate(1);
-        assert_eq!(quorum.ordered_in(&placement, one_read), quorum);
+        assert_eq!(quorum.ordered(&placement, one_read), quorum);
     }
 
     /// Whatever the configuration, in a set that is smaller than it should be every read meets every write.

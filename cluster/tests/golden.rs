@@ -4,66 +4,44 @@
 //! error. If a test here fails for a released version, mend the types, never the file. The other files in `golden/`
 //! belong to the tests beside their messages.
 
+#[path = "golden/payloads.rs"]
+mod payloads;
 #[path = "golden/recorded.rs"]
 mod recorded;
 #[path = "golden/samples.rs"]
 mod samples;
-#[path = "golden/version_8.rs"]
-mod version_8;
+#[path = "golden/stored_maps.rs"]
+mod stored_maps;
 
 use gridkv_cluster::control::message::{Body, Envelope, NodePace, ShardDoubt, SwitchReport};
 use gridkv_cluster::era::{EraReport, PartsReport};
 use gridkv_cluster::hand_over::{EndingTerm, HandOverOrder, HandOverReport};
 use gridkv_cluster::health::{CopyBehind, HealthReport, NodeFault, ProbedLink, Sighting, StuckLock};
-use gridkv_cluster::ids::{LogPosition, NodeId, NodeNo};
-use gridkv_cluster::map::{
-    ClusterFollowing, ClusterSequence, EraStage, LOG_4_VERSION, LOG_VERSION, LeftOutShard, Map, NodeStorage, Stage,
-    Standing, SwitchStage,
-};
+use gridkv_cluster::ids::{LogPosition, NodeNo};
+use gridkv_cluster::map::{ClusterSequence, EraStage, LeftOutShard, Map, NodeStorage, Stage, Standing};
 use gridkv_cluster::register::RegisterMessage;
 use gridkv_engine::cold::ColdPlace;
 use gridkv_engine::hash::ShardId;
 use gridkv_engine::hlc::{Hlc, Version};
 use gridkv_engine::journal::JournalChange;
 use gridkv_engine::record::Meta;
-use recorded::{assert_each_variant, assert_recorded};
-use samples::section;
+use recorded::{assert_each_variant, assert_recorded, recorded_bytes};
 
-/// The maps of version 7: after an upgrade, and with the log.
-fn newer_maps() -> [(&'static str, Map); 2] {
-    let mut logged = samples::map().with_log();
-    logged.placements[1].primary_epoch = 31;
-    [("upgraded map", Map { version: LOG_VERSION, ..samples::map() }), ("map with the log", logged)]
-}
-
-/// The other bytes that are new in version 7: the stages of a switch, and control messages.
-fn newer_sections() -> String {
-    let maps = [SwitchStage::Repair, SwitchStage::Pause, SwitchStage::Seal].map(|stage| {
-        let mut map = Map { version: LOG_VERSION, ..samples::map() };
-        (map.switch.stage, map.switch.by, map.switch.expired_until) = (Some(stage), NodeNo(2), 77);
-        let bytes = map.encode();
-        section(&format!("additions of a map in the stage {stage:?}"), &bytes[samples::map().encode().len()..])
-    });
-    let messages = newer_messages().into_iter().map(|(name, body)| section(name, &samples::envelope(body).encode()));
-    maps.into_iter().chain(messages).collect()
-}
-
-fn newer_messages() -> Vec<(&'static str, Body)> {
+fn messages_of_log() -> Vec<Body> {
     let doubt = ShardDoubt { shard: 3, term: 4, last: Some(LogPosition { term: 5, index: 6 }), best: Some(NodeNo(7)) };
     vec![
-        ("switch: working", Body::Switch(SwitchReport::Working)),
-        ("switch: ready", Body::Switch(SwitchReport::Ready { expired_until: 77 })),
-        ("switch: wrong clock", Body::Switch(SwitchReport::WrongClock)),
-        ("switch: stopping", Body::Switch(SwitchReport::Stopping)),
-        ("doubts", Body::Doubts { doubts: vec![doubt], is_unfit: true }),
-        ("syncing", Body::Syncing),
-        ("call", Body::Call(vec![6, 7, 8])),
+        Body::Switch(SwitchReport::Working),
+        Body::Switch(SwitchReport::Ready { expired_until: 77 }),
+        Body::Switch(SwitchReport::WrongClock),
+        Body::Switch(SwitchReport::Stopping),
+        Body::Doubts { doubts: vec![doubt], is_unfit: true },
+        Body::Syncing,
+        Body::Call(vec![6, 7, 8]),
     ]
 }
 
 const FAULTS_OF_10: [NodeFault; 1] = [NodeFault::SequencerAtLimit];
 
-/// The messages of a survey, which are new in version 8.
 fn survey_messages() -> [Body; 2] {
     use NodeFault::*;
     let faults = vec![DiskFull, DiskHangs, CannotVote, WrongClock, CutOff, Stopping, CannotStart];
@@ -94,7 +72,6 @@ fn a_survey_has_its_recorded_bytes() {
     });
 }
 
-/// The messages of probes, which are new in version 9.
 fn probe_messages() -> [Body; 2] {
     use ProbedLink::*;
     let links = [Answers, Silent, Broken];
@@ -124,26 +101,12 @@ fn a_probe_has_its_recorded_bytes() {
 }
 
 #[test]
-fn version_6_has_the_bytes_that_the_release_wrote() {
-    let written = samples::version_6();
-    for (ours, theirs) in written.split("\n\n").zip(include_str!("golden/version-6.txt").split("\n\n")) {
-        assert_eq!(ours, theirs);
-    }
-    assert_eq!(written.len(), include_str!("golden/version-6.txt").len());
-    assert_eq!(Map::decode(&samples::map().encode()), Ok(samples::map()));
-    for (_, body) in samples::messages() {
-        let envelope = samples::envelope(body);
-        assert_eq!(Envelope::decode(&envelope.encode()), Ok(envelope));
-    }
-}
-
-#[test]
-fn version_7_has_its_recorded_bytes() {
-    let written: String = newer_maps().iter().map(|(name, map)| section(name, &map.encode())).collect();
-    let written = written + &newer_sections();
-    assert!(written == include_str!("golden/version-7.txt"), "this program writes\n{written}");
-    for (_, map) in newer_maps() {
-        assert_eq!((Map::version_of(&map.encode()), Map::decode(&map.encode())), (7, Ok(map)));
+fn control_messages_have_their_recorded_bytes() {
+    for (file, bodies) in [("control-6.txt", samples::messages()), ("control-7.txt", messages_of_log())] {
+        assert_recorded(file, &Vec::from_iter(bodies.into_iter().map(samples::envelope)), |envelope, to| {
+            *to = envelope.encode();
+            assert_eq!(Envelope::decode(to).as_ref(), Ok(envelope));
+        });
     }
 }
 
@@ -152,8 +115,7 @@ fn each_variant_of_a_message_or_a_map_has_a_sample() {
     assert_each_variant!(
         samples::messages()
             .into_iter()
-            .chain(newer_messages())
-            .map(|(_, body)| body)
+            .chain(messages_of_log())
             .chain(survey_messages())
             .chain(probe_messages())
             .chain([lossy_links()])
@@ -228,31 +190,25 @@ fn era_reports() -> [Body; 3] {
 #[test]
 fn eras_have_their_recorded_bytes() {
     use EraStage::*;
+    // The files have only the additions.
+    let base_len = recorded_bytes("maps-6.txt")[0].len();
     assert_recorded("era-reports-10.txt", &era_reports(), |it, to| to.extend(samples::envelope(it.clone()).encode()));
     let stages = [Over, Open, Closed, Cut(3)];
     assert_each_variant!(stages, Over, Open, Closed, Cut(_));
     assert_recorded("eras-10.txt", &stages, |&stage, to| {
         let sequence = ClusterSequence { is_wanted: true, era: 2, stage };
-        let map = Map { version: LOG_4_VERSION, sequence, ..samples::map() };
-        to.extend(&map.encode()[samples::map().encode().len()..]);
+        let map = Map { sequence, ..samples::map() };
+        to.extend(&map.encode()[base_len..]);
     });
     assert_recorded("databases-10.txt", &[1, 255], |&databases, to| {
-        let map = Map { version: LOG_4_VERSION, databases, ..samples::map() };
+        let map = Map { databases, ..samples::map() };
         assert_eq!(Map::decode(&map.encode()).as_ref(), Ok(&map));
-        to.extend(&map.encode()[samples::map().encode().len()..]);
+        to.extend(&map.encode()[base_len..]);
     });
     assert_recorded("spread-eras-10.txt", &[LeftOutShard { shard: 1, era: 4, cut: 5 }], |&left_out, to| {
         let sequence = ClusterSequence { is_wanted: true, era: 6, stage: Open };
-        let map = Map { version: LOG_4_VERSION, sequence, left_out: vec![left_out], ..samples::map() };
-        to.extend(&map.encode()[samples::map().encode().len()..]);
-    });
-}
-
-#[test]
-fn a_map_that_follows_a_server_has_its_recorded_bytes() {
-    assert_recorded("following-7.txt", &[ClusterFollowing { by: NodeId(9), is_whole: true }], |following, to| {
-        let map = Map { version: LOG_VERSION, following: Some(*following), ..samples::map() };
-        to.extend(&map.encode()[samples::map().encode().len()..]);
+        let map = Map { sequence, left_out: vec![left_out], ..samples::map() };
+        to.extend(&map.encode()[base_len..]);
     });
 }
 
@@ -292,18 +248,4 @@ fn changes_have_their_recorded_bytes() {
 fn a_map_of_a_later_version_is_refused() {
     let bytes = Map { version: 99, ..samples::map() }.encode();
     assert!(Map::decode(&bytes).unwrap_err().contains("version 99"));
-}
-
-#[test]
-fn a_damaged_map_of_version_7_is_read_or_refused() {
-    for (_, map) in newer_maps() {
-        let bytes = map.encode();
-        for at in 0..bytes.len() {
-            // Cut at the end of the first archive, it is a whole map of version 6.
-            assert!(!Map::decode(&bytes[..at]).is_ok_and(|map| map.version == 7), "cut at {at}");
-            let mut damaged = bytes.clone();
-            damaged[at] ^= 0x81;
-            assert_eq!(Map::decode(&damaged).map_or(Ok(()), |map| map.check()), Ok(()), "byte {at}");
-        }
-    }
 }

@@ -114,9 +114,6 @@ impl KeyHash {
 
 /// Number of low bits that a position has and a SCAN cursor does not have.
 const BELOW_STOP: u32 = 32;
-const STOPS: u64 = 1 << (u64::BITS - BELOW_STOP);
-/// Number of low bits that a position has and a long cursor, as of earlier releases, does not have.
-pub(crate) const BELOW_LONG_CURSOR: u32 = 11;
 
 /// **Stops** are the positions where the steps of a walk end. There are so few that ten digits are enough to number
 /// them: a client in Lua prints a cursor with 14 digits at most.
@@ -131,16 +128,14 @@ impl KeyHash {
         self.stop_before().0.checked_add(1 << BELOW_STOP).map(KeyHash)
     }
 
-    /// The position of a cursor; `None` if the number has more than 53 bits. From 2³² on it is a long cursor.
+    /// The position of a cursor; `None` if the number has more than 32 bits.
     pub fn of_cursor(cursor: u64) -> Option<KeyHash> {
-        let below = if cursor < STOPS { BELOW_STOP } else { BELOW_LONG_CURSOR };
-        cursor.checked_mul(1 << below).map(KeyHash)
+        cursor.checked_mul(1 << BELOW_STOP).map(KeyHash)
     }
 
-    /// The number of a stop, which is below 2³². Another position gets a cursor that is at most a stop before it.
+    /// The number of a stop, which is below 2³². Another position gets that of the stop before it.
     pub fn cursor(self) -> u64 {
-        let long = self.0 >> BELOW_LONG_CURSOR;
-        if self == self.stop_before() || long < STOPS { self.0 >> BELOW_STOP } else { long }
+        self.0 >> BELOW_STOP
     }
 }
 

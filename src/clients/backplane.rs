@@ -118,11 +118,6 @@ impl CoreBackplane<'_> {
         waits
     }
 
-    /// Whether scripts tell which keys they have used, wherever they run.
-    fn follows_scripts(&self) -> bool {
-        self.state.settings.config.cluster.is_none() || self.state.messages.has_version_9()
-    }
-
     /// The label of the session's client, with a name that it has only just set.
     pub(super) fn label_of(&self, client: &Client) -> Arc<ClientLabel> {
         let label = &self.client.label;
@@ -532,9 +527,7 @@ impl Dispatch for CoreBackplane<'_> {
             database,
             is_at_core,
             is_at_sentinel: client.is_at_sentinel,
-            tracking: (is_work && self.follows_scripts())
-                .then(|| self.state.messages.begin_work(self.conn.to_bits()))
-                .flatten(),
+            tracking: is_work.then(|| self.state.messages.begin_work(self.conn.to_bits())).flatten(),
             scans_cluster,
             is_ordered: client.is_ordered.unwrap_or(self.limits().are_runs_ordered),
             sync_wish: client.sync_wish,
@@ -698,7 +691,7 @@ impl Listeners for CoreBackplane<'_> {
     fn track(&mut self, spec: &Spec, args: &[impl AsRef<[u8]>]) {
         if spec.flags.contains(Flags::WRITE) {
             self.written.get_or_insert_default().note(spec, args);
-        } else if spec.atomic_role() != AtomicRole::Script || !self.follows_scripts() {
+        } else if spec.atomic_role() != AtomicRole::Script {
             listening::track(&mut self.state.messages, self.conn.to_bits(), spec, args);
         }
     }

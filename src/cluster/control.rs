@@ -23,7 +23,7 @@ use gridkv_cluster::era::EraReport;
 use gridkv_cluster::hand_over::{HandOverOrder, HandOverReport};
 use gridkv_cluster::health::{HealthReport, HealthSurvey, NodeFault};
 use gridkv_cluster::ids::{NodeId, NodeNo, Now};
-use gridkv_cluster::map::{Candidate, CatalogLog, Map, MapProposal};
+use gridkv_cluster::map::{Candidate, CatalogLog, Map, MapChange};
 use gridkv_cluster::outbox::PrimaryDoubt;
 use gridkv_cluster::quorum::Quorums;
 use gridkv_cluster::{membership, planner};
@@ -144,7 +144,7 @@ pub(crate) enum ControlInput {
     /// A core has met a peer with a map of this epoch.
     Wanted(u64),
     /// A request to change the map. The sender gets the reason if the change is refused.
-    Propose(MapProposal, oneshot::Sender<Result<(), String>>),
+    Propose(MapChange, oneshot::Sender<Result<(), String>>),
     /// An operator's order to go on without the voters. The sender gets the reason if it is refused.
     TakeOver(oneshot::Sender<Result<(), String>>),
     /// An operator's order to raise the cluster version. The sender gets the reason if it is refused.

@@ -2,8 +2,8 @@
 //!
 //! ```text
 //!   <dir>/LOCK       held while the node runs; names the process
-//!   <dir>/identity   id = <32 hex digits>, boot = <number of the last life>; from cluster version 7 on,
-//!                    version = <the highest that the node has met in a map>; together = <its rules, if any>
+//!   <dir>/identity   id = <32 hex digits>, boot = <number of the last life>;
+//!                    version = <the highest that the node has met in a map, if any>; together = <its rules, if any>
 //!   <dir>/voter.a    the voter's two slots, written in turn (gridkv_cluster::register::slots)
 //!   <dir>/voter.b
 //!   <dir>/map        the last adopted map, after a checksum
@@ -36,7 +36,8 @@ use std::time::Duration;
 
 use gridkv_cluster::control::{Remembered, boot_after};
 use gridkv_cluster::ids::NodeId;
-use gridkv_cluster::map::{HIGHEST_VERSION, LEADERLESS_VERSION, Map};
+use gridkv_cluster::map::{HIGHEST_VERSION, Map};
+use gridkv_cluster::migrations::{FIRST_MAP_MAGIC, is_older_map, raise_vote, read_stored_map};
 use gridkv_cluster::register::slots::{self, Slot};
 use gridkv_cluster::register::{AcceptorState, MAX_VALUE};
 use gridkv_engine::Millis;
@@ -91,7 +92,7 @@ struct StoredIdentity {
     id: NodeId,
     boot: u64,
     /// The cluster version that a program must speak to use the directory.
-    version: u16,
+    version: Option<u16>,
     /// Fixed once the node knows a cluster.
     rules: TogetherRules,
 }
@@ -125,12 +126,12 @@ impl Directory {
         make_directory(dir).map_err(|error| failed(dir, "cannot be created", &error))?;
         let lock = lock(&dir.join(LOCK))?;
         refuse_second_cluster(dir)?;
-        let new =
-            StoredIdentity { id: NodeId(random), boot: wall_ms, version: LEADERLESS_VERSION, rules: rules.clone() };
+        let new = StoredIdentity { id: NodeId(random), boot: wall_ms, version: None, rules: rules.clone() };
         let mut directory = Directory { path: dir.to_owned(), generation: 0, identity: new.clone() };
 
         let known = directory.read_identity()?;
-        let voter = directory.read_voter(known.is_some())?;
+        let mut voter = directory.read_voter(known.is_some())?;
+        raise_vote(&mut voter.accepted);
         let remembered = Remembered { map: directory.read_map(), voter };
         let mut identity = match known {
             Some(StoredIdentity { id, boot: last, version, rules: stored }) => {
@@ -160,11 +161,15 @@ impl Directory {
         let path = self.path.join(IDENTITY);
         match read_bounded(&path, MAX_IDENTITY) {
             Ok(bytes) => match str::from_utf8(&bytes).ok().and_then(parse_identity) {
-                Some(StoredIdentity { version, .. }) if version > HIGHEST_VERSION => Err(Error::directory(
-                    &path,
-                    &format!("is of cluster version {version}, and this program speaks only up to {HIGHEST_VERSION}"),
-                    "start the node with the newer program",
-                )),
+                Some(StoredIdentity { version: Some(version), .. }) if version > HIGHEST_VERSION => {
+                    Err(Error::directory(
+                        &path,
+                        &format!(
+                            "is of cluster version {version}, and this program speaks only up to {HIGHEST_VERSION}"
+                        ),
+                        "start the node with the newer program",
+                    ))
+                }
                 Some(identity) => Ok(Some(identity)),
                 None => Err(self.damaged_identity()),
             },
@@ -186,7 +191,7 @@ impl Directory {
     fn write_identity(&mut self, identity: StoredIdentity) -> io::Result<()> {
         let StoredIdentity { id, boot, version, ref rules } = identity;
         let rules = if rules.has_rules() { format!("together = {}\n", rules.placement()) } else { String::new() };
-        let version = if version > LEADERLESS_VERSION { format!("version = {version}\n") } else { String::new() };
+        let version = version.map(|version| format!("version = {version}\n")).unwrap_or_default();
         let text = format!("id = {id}\nboot = {boot}\n{version}{rules}");
         replace_file(&self.path.join(IDENTITY), text.as_bytes(), FileRole::Private)?;
         self.identity = identity;
@@ -194,7 +199,7 @@ impl Directory {
     }
 
     /// Raises the version in the identity, if it is lower.
-    fn note_version(&mut self, version: u16) -> io::Result<()> {
+    fn note_version(&mut self, version: Option<u16>) -> io::Result<()> {
         match version > self.identity.version {
             true => self.write_identity(StoredIdentity { version, ..self.identity.clone() }),
             false => Ok(()),
@@ -489,14 +494,14 @@ fn lock(path: &Path) -> Result<File, Error> {
 }
 
 fn parse_identity(text: &str) -> Option<StoredIdentity> {
-    let (mut id, mut boot, mut version, mut rules) = (None, None, LEADERLESS_VERSION, TogetherRules::NONE);
+    let (mut id, mut boot, mut version, mut rules) = (None, None, None, TogetherRules::NONE);
     for line in text.lines().filter(|line| !line.trim().is_empty()) {
         let (name, value) = line.split_once('=')?;
         match name.trim() {
             "id" => id = Some(value.trim().parse().ok()?),
             "boot" => boot = Some(value.trim().parse().ok()?),
             "together" => rules = value.parse().ok()?,
-            "version" => version = value.trim().parse().ok()?,
+            "version" => version = Some(value.trim().parse().ok()?),
             _ => return None,
         }
     }
@@ -505,15 +510,15 @@ fn parse_identity(text: &str) -> Option<StoredIdentity> {
 
 /// The cluster version of the map that a voter has accepted. A value that this program does not speak counts as its
 /// highest: it must still be able to start there.
-fn version_of_vote(voter: &AcceptorState) -> u16 {
-    voter.accepted.as_ref().map_or(LEADERLESS_VERSION, |(_, value)| Map::version_of(value).min(HIGHEST_VERSION))
+fn version_of_vote(voter: &AcceptorState) -> Option<u16> {
+    Some(Map::version_of(&voter.accepted.as_ref()?.1)?.min(HIGHEST_VERSION))
 }
 
 /// The map that a node has saved in its directory.
 pub(crate) fn map_in(dir: &Path) -> Option<Map> {
     let path = dir.join(MAP);
     let map = match read_bounded(&path, MAP_HEADER + MAX_VALUE) {
-        Ok(bytes) => decode_map(&bytes),
+        Ok(bytes) => map_bytes(&bytes).and_then(read_stored_map),
         Err(error) if error.kind() == ErrorKind::NotFound => return None,
         Err(error) => Err(error.to_string()),
     };
@@ -521,15 +526,20 @@ pub(crate) fn map_in(dir: &Path) -> Option<Map> {
     map.inspect_err(warn).ok()
 }
 
-fn decode_map(bytes: &[u8]) -> Result<Map, String> {
+/// Whether that map is of a cluster version that this program does not speak any more.
+pub(crate) fn has_older_map(dir: &Path) -> bool {
+    read_bounded(&dir.join(MAP), MAP_HEADER + MAX_VALUE).is_ok_and(|bytes| map_bytes(&bytes).is_ok_and(is_older_map))
+}
+
+/// The content of the file `map` behind its header.
+fn map_bytes(bytes: &[u8]) -> Result<&[u8], String> {
     let (header, map) = bytes.split_at_checked(MAP_HEADER).ok_or("it is too short")?;
-    // The maps of the first release can be decoded, and `Map::apply` mends their one difference.
-    let sum = header.strip_prefix(MAP_MAGIC).or_else(|| header.strip_prefix(b"GRIDMAP1"));
+    let sum = header.strip_prefix(MAP_MAGIC).or_else(|| header.strip_prefix(FIRST_MAP_MAGIC));
     let sum = sum.ok_or("it is not a map of this version")?;
     if sum != xxh3_64(map).to_le_bytes() {
         return Err("its checksum is wrong".into());
     }
-    Map::decode(map)
+    Ok(map)
 }
 
 /// Reads a file of at most `most` bytes.
@@ -571,6 +581,7 @@ fn advice(error: &io::Error) -> &'static str {
 mod tests {
     use std::fs;
 
+    use gridkv_cluster::map::OLDEST_VERSION;
     use gridkv_cluster::quorum::Quorums;
     use gridkv_cluster::register::Ballot;
 
@@ -667,9 +678,10 @@ mod tests {
                 store(&mut place.open(1, 0xA1).unwrap().disk, map);
                 fs::read_to_string(place.file(IDENTITY)).unwrap()
             };
-            assert_eq!(after(&map(5)), format!("id = {:032x}\nboot = 1\n", 0xA1));
-            assert_eq!(after(&map(5).with_log()), format!("id = {:032x}\nboot = 3\nversion = 7\n", 0xA1));
-            assert!(after(&map(5)).ends_with("boot = 5\nversion = 7\n"), "it never falls");
+            let older = Map { version: OLDEST_VERSION, ..map(5) };
+            assert_eq!(after(&older), format!("id = {:032x}\nboot = 1\nversion = 10\n", 0xA1));
+            assert_eq!(after(&map(5)), format!("id = {:032x}\nboot = 3\nversion = 11\n", 0xA1));
+            assert!(after(&older).ends_with("boot = 5\nversion = 11\n"), "it never falls");
         }
     }
 

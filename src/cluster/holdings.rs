@@ -6,7 +6,7 @@
 //!   node = a9ff8a4c94caffc20e322f89ff93a2ba
 //!   epoch = 17
 //!   shards = 0110…          a digit for each shard: 1 if it is complete here
-//!   seed = 912384712        of the cluster's key hash; earlier releases leave it out
+//!   seed = 912384712        of the cluster's key hash; a stored file may lack it
 //!   copies = 1              only if other nodes have copies of them, under the replicated log
 //! ```
 //!

@@ -11,7 +11,7 @@ use serde_json::Value;
 /// Most inquiries that a node works on. It drops further ones.
 const MOST_OPEN: usize = 1024;
 
-/// Only programs that speak cluster version 8 know these.
+/// A question of a member, and its answer.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum InquiryCall {
     Inquiry { id: u64, about: Value },

@@ -74,7 +74,7 @@ pub(crate) mod view;
 pub use gridkv_cluster::control::ClusterEvent;
 pub use gridkv_cluster::control::watch::Moved;
 pub use gridkv_cluster::ids::{NodeId, NodeNo};
-pub use gridkv_cluster::map::{ReleasedMap as Map, ReleasedPlacement as Placement, ReplicationMode};
+pub use gridkv_cluster::map::{Map, Placement, ReplicationMode};
 pub use gridkv_cluster::quorum::Level;
 pub(crate) use part::{ClusterPart, begin_here};
 pub use public_view::{ClusterView, ShardPrimary};

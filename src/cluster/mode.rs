@@ -32,11 +32,7 @@ impl ModeChoice {
     /// Logs the mode of the cluster that has admitted this node, and warns of settings that name another one.
     pub(crate) fn tell(self, map: &Map, is_founder: bool) {
         let (replication, version, own) = (map.replication, map.version, self.mode);
-        let reason = match is_founder {
-            true if replication == own => self.reason,
-            true => "a node with an older program took part in the bootstrap",
-            false => "the cluster has it",
-        };
+        let reason = if is_founder { self.reason } else { "the cluster has it" };
         tracing::info!(%replication, version, reason, "the replication mode of the cluster");
         if self.is_given && replication != own {
             tracing::warn!("the cluster has replication {replication}; this node's setting, {own}, has no effect");

@@ -1,6 +1,5 @@
 //! The cluster as applications see it.
 //!
-//! Their [`Map`] has the fields of a release and gains none, so all that is newer stands beside it in the view.
 //! Not here: the view that the node's own commands use (`view`).
 
 use std::collections::BTreeSet;
@@ -8,7 +7,6 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use gridkv_cluster::leaderless::shards::ShardStats;
-use gridkv_cluster::map;
 
 use crate::cluster::{Map, NodeNo, NodeView, ReplicationMode, SecretView};
 
@@ -17,7 +15,7 @@ use crate::cluster::{Map, NodeNo, NodeView, ReplicationMode, SecretView};
 pub struct ClusterView {
     /// The number of this node's present life; 0 before it is admitted.
     pub me: NodeNo,
-    /// The map that this node has adopted.
+    /// The map that this node has adopted. Under the replicated log, the first replica of each shard is its primary.
     pub map: Arc<Map>,
     /// How the copies are kept equal.
     pub replication: ReplicationMode,
@@ -62,16 +60,22 @@ pub struct ShardPrimary {
 /// A map, and what applications see of it.
 #[derive(Clone)]
 struct ShownMap {
-    source: Arc<map::Map>,
+    source: Arc<Map>,
     map: Arc<Map>,
     primaries: Arc<[ShardPrimary]>,
 }
 
 impl ShownMap {
-    fn of(source: Arc<map::Map>) -> ShownMap {
+    fn of(source: Arc<Map>) -> ShownMap {
         let logged = source.placements.iter().filter(|_| source.replication == ReplicationMode::Log);
         let primaries = logged.map(|p| ShardPrimary { node: p.primary, term: p.primary_epoch }).collect();
-        ShownMap { map: Arc::new(source.released()), primaries, source }
+        let mut map = Map::clone(&source);
+        for placement in &mut map.placements {
+            if let Some(at) = placement.replicas.iter().position(|replica| replica.node == placement.primary) {
+                placement.replicas[..=at].rotate_right(1);
+            }
+        }
+        ShownMap { map: Arc::new(map), primaries, source }
     }
 }
 

@@ -53,8 +53,7 @@ impl Routes {
         for &no in self.cores.keys().filter(|no| others().all(|member| member.no != **no)) {
             self.departed.entry(no).or_insert(now + LAST_ANSWERS_MS);
         }
-        // A member gets new links if its number has just departed: on a branch of the map that is abandoned, or as
-        // that of another life, before cluster version 8.
+        // A member gets new links if its number has just departed on a branch of the map that is abandoned.
         for member in others() {
             self.departed.entry(member.no).and_modify(|until| *until = now);
         }

@@ -26,10 +26,8 @@ pub(super) async fn learn(core: &CoreRc, view: &NodeView) -> BTreeMap<NodeNo, St
         control.sentinel.addresses.retain(|no, _| view.map.member(*no).is_some());
         unknown.retain(|member| !control.sentinel.addresses.contains_key(&member.no));
     });
-    // An older program answers with nothing.
-    for (member, told) in inquiries::ask::<Option<Candidacy>>(core, unknown, &Inquiry::Candidacy(None), PATIENCE).await
-    {
-        let Candidacy { port, host, .. } = told.unwrap_or_default();
+    for (member, told) in inquiries::ask::<Candidacy>(core, unknown, &Inquiry::Candidacy(None), PATIENCE).await {
+        let Candidacy { port, host, .. } = told;
         with_control(core, |control| control.sentinel.addresses.insert(member.no, (port, host)));
     }
     let others = with_control(core, |control| control.sentinel.addresses.clone()).unwrap_or_default();

@@ -35,7 +35,7 @@ use gridkv_cluster::ids::{NodeId, NodeNo};
 use gridkv_cluster::leaderless::repair::SweepStats;
 use gridkv_cluster::leaderless::shards::ShardStats;
 use gridkv_cluster::map::{
-    HIGHEST_VERSION, MAX_COPIES, Map, MapChange, MapProposal, Member, Placement, ShardStep, Stage, Standing, Transition,
+    HIGHEST_VERSION, MAX_COPIES, Map, MapChange, Member, Placement, ShardStep, Stage, Standing, Transition,
 };
 use gridkv_engine::reply::Reply;
 use gridkv_net::request::Requester;
@@ -59,8 +59,8 @@ use crate::follow::LinkState;
 /// Most steps in one proposal.
 const STEPS: usize = 1024;
 
-const NEEDS_LOG: &str = "ERR only the replicated log can change the number of copies: run `gridkv-node admin upgrade`, \
-                         then `gridkv-node admin replication log`";
+const NEEDS_LOG: &str = "ERR only the replicated log can change the number of copies: run `gridkv-node admin \
+                         replication log`";
 const USAGE: &str = "ERR wrong number of arguments or unknown word: CLUSTER GRIDKV STATUS | MEMBERS | SHARDS | DRAIN id | \
                      UNDRAIN id | REMOVE id | REPAIR [shard] | REPAIR-STATUS | ACCEPT-LOSS shard|all | \
                      TAKEOVER | REPLICAS n | UPGRADE | REPLICATION LOG | REPLICATION-STATUS | LINKS RESET | \
@@ -148,11 +148,11 @@ async fn run(core: &CoreRc, caller: &Caller, view: &NodeView, args: &[&[u8]], ou
             out.integer(HIGHEST_VERSION.into());
         }
         [what, choice] if word(what, "sequence") && (word(choice, "on") || word(choice, "off")) => {
-            propose(core, MapProposal::Sequence(word(choice, "on"))).await?;
+            propose(core, MapChange::Sequence(word(choice, "on"))).await?;
             out.ok();
         }
         [what, count] if word(what, "replicas") => {
-            propose(core, MapProposal::Replicas(replicas(&view.map, count)?)).await?;
+            propose(core, MapChange::Replicas(replicas(&view.map, count)?)).await?;
             out.ok();
         }
         // A node that starts at the address of a member has ended that member.
@@ -198,7 +198,6 @@ fn read_leases(core: &CoreRc, map: &Map) -> Option<&'static str> {
     let (state, quorums) = (core.state.borrow(), map.quorums);
     state.settings.config.read_leases.then_some(match () {
         () if !map.has_log() => "not in use: they need the replicated log",
-        () if map.version < gridkv_cluster::map::LOG_3_VERSION => "not in use: run `gridkv-node admin upgrade`",
         () if state.solo => "not in use: this node is alone, and its reads need no other",
         () if quorums.allows_old_reads() => {
             "not in use at the default level: the quorums do not overlap, so its reads may be old anyway"
@@ -280,7 +279,7 @@ fn shard_here(view: &NodeView, text: &[u8]) -> Result<u16, Refused> {
     Err(format!("ERR this node has no copy of shard {shard}: ask member {}", holders.join(" or ")).into())
 }
 
-async fn propose(core: &CoreRc, change: impl Into<MapProposal>) -> Result<(), Refused> {
+async fn propose(core: &CoreRc, change: MapChange) -> Result<(), Refused> {
     view::propose(core, change).await.map_err(|why| format!("ERR {why}").into())
 }
 

@@ -236,7 +236,7 @@ pub(crate) async fn kill(core: &CoreRc, caller: &Caller, args: &[&[u8]], out: &m
         let nodes = Vec::from_iter(unheard.iter().map(ToString::to_string)).join(", ");
         let text =
             format!("{killed} connections were closed, but these nodes do not answer and may have more: {nodes}");
-        // The releases answer with a number, and programs for a cluster that still keeps users by node expect one.
+        // Programs for a cluster that keeps users by node expect a number.
         if catalog::is_shared(core) {
             return Err(format!("UNKNOWN {text}").into());
         }

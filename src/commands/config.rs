@@ -6,13 +6,12 @@
 
 use std::collections::BTreeMap;
 
-use gridkv_cluster::map::LOG_4_VERSION;
 use gridkv_engine::command::glob;
 use gridkv_engine::reply::Reply;
 
 use crate::clients::Caller;
 use crate::cluster::catalog::CatalogChange;
-use crate::commands::{Answered, Refused, acl, catalog, view};
+use crate::commands::{Answered, Refused, acl, catalog};
 use crate::config::SystemMemory;
 use crate::config::migrations::retired_settings::refuse_retired;
 use crate::config::settings::{Parameter, RedisWord, SettingChange, Settings, advice, check_tuning};
@@ -62,8 +61,6 @@ pub(crate) async fn set(core: &CoreRc, caller: &Caller, args: &[&[u8]], out: &mu
         return Err("ERR cluster-maxmemory must be 0, or at least 1mb: write its unit, as in 4gb".into());
     } else if sets_all_memory && core.clustered && !catalog::is_shared(core) {
         return Err(catalog::orders::NOT_SHARED.into());
-    } else if sets_all_memory && view::gather(core).await.is_some_and(|view| view.map.version < LOG_4_VERSION) {
-        return Err("ERR older nodes would ignore cluster-maxmemory: run `gridkv-node admin upgrade` first".into());
     }
     super::messages::share_settings(core, &changes).await?;
     if catalog::is_shared(core) {

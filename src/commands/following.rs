@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use gridkv_cluster::ids::NodeId;
-use gridkv_cluster::map::{ClusterFollowing, MapProposal, Member};
+use gridkv_cluster::map::{ClusterFollowing, MapChange, Member};
 
 use crate::Error;
 use crate::cluster::{Level, NodeView};
@@ -141,7 +141,7 @@ async fn standing(core: &CoreRc) -> Result<(NodeId, bool), Refused> {
 
 /// Changes the map, and waits until all cores of this node have it.
 async fn publish(core: &CoreRc, following: Option<ClusterFollowing>) -> Answered {
-    view::propose(core, MapProposal::Following(following)).await.map_err(|why| format!("ERR {why}"))?;
+    view::propose(core, MapChange::Following(following)).await.map_err(|why| format!("ERR {why}"))?;
     adopted(core, following).await
 }
 
@@ -203,7 +203,7 @@ async fn keep_map(core: Weak<Core>, kept: KeptLink, by: NodeId) {
                 let is_whole = changes.is_multiple_of(2);
                 let following = ClusterFollowing { by, is_whole };
                 if (!is_whole || sync_disks(&core).await)
-                    && view::propose(&core, MapProposal::StillFollowing(following)).await.is_ok()
+                    && view::propose(&core, MapChange::StillFollowing(following)).await.is_ok()
                     && adopted(&core, Some(following)).await.is_ok()
                 {
                     executor::sleep(if is_whole { Duration::ZERO } else { SPREAD }).await;

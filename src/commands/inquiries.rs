@@ -1,7 +1,7 @@
 //! Asks other members of the cluster: for the commands that cover all nodes.
 //!
 //! Core 0 asks and answers. It waits for a member as long as that one's heartbeat arrives, so a busy member is awaited,
-//! and a frozen one costs half a second. Members with an older program are not asked.
+//! and a frozen one costs half a second.
 //!
 //! Not here: the calls (`cluster/inquiry_calls.rs`), and what each inquiry does (`findings`).
 
@@ -11,13 +11,12 @@ use std::time::{Duration, Instant};
 
 use futures_lite::future;
 use gridkv_cluster::ids::NodeNo;
-use gridkv_cluster::map::{LOG_2_VERSION, LOG_3_VERSION, Member};
+use gridkv_cluster::map::Member;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::{Refused, view};
-use crate::clients::connections::Connections;
 use crate::clients::node_of_client;
 use crate::clock::random_seed;
 use crate::cluster::NodeView;
@@ -69,7 +68,7 @@ pub(super) enum Inquiry {
     KillClients(Filter),
     /// Whether clients should use it.
     Ready,
-    /// The same with more for Sentinel clients, after an order whether to stand back. This and the rest need version 9.
+    /// The same with more for Sentinel clients, after an order whether to stand back.
     Candidacy(Option<bool>),
     /// To end the wait of a client.
     Unblock {
@@ -78,11 +77,11 @@ pub(super) enum Inquiry {
     },
     /// To give a client the invalidations of others.
     OpenRedirect(u64),
-    /// To take these reports, and for all that it has. A program before cluster version 10 does not answer.
+    /// To take these reports, and for all that it has.
     ToolReports(ToolReports),
-    /// For the script with this name, in Base64. Likewise.
+    /// For the script with this name, in Base64.
     Script(String),
-    /// To go on with one of its cursors of `FT.AGGREGATE`. The answer is the reply in Base64, or an error. Likewise.
+    /// To go on with one of its cursors of `FT.AGGREGATE`. The answer is the reply in Base64, or an error.
     Cursor(CursorOrder),
 }
 
@@ -157,14 +156,7 @@ pub(super) async fn on_first_core<T: Send + 'static>(
 /// The other members that may answer, on core 0.
 pub(super) fn others(core: &CoreRc) -> Vec<Member> {
     let Some(view) = view::seen(core) else { return Vec::new() };
-    let mut connections = core.connections.borrow_mut();
-    let links = connections.as_mut().and_then(Connections::links);
-    let peers = links.iter().flat_map(|(links, _)| links.views()).filter_map(|link| link.peer);
-    let new: BTreeSet<u128> = peers.filter(|peer| peer.highest >= LOG_2_VERSION).map(|peer| peer.node).collect();
-    let may_answer = |member: &&Member| {
-        (view.map.version >= LOG_2_VERSION || new.contains(&member.about.id.0))
-            && (view.alive.contains(&member.no) || runs(core, member.no))
-    };
+    let may_answer = |member: &&Member| view.alive.contains(&member.no) || runs(core, member.no);
     view.map.present().filter(|member| member.no != view.me).filter(may_answer).cloned().collect()
 }
 
@@ -223,8 +215,7 @@ pub(super) async fn ask_others<T: DeserializeOwned + Send + 'static>(
     on_first_core(core, async move |core| ask(core, others(core), &about, PATIENCE).await).await.unwrap_or_default()
 }
 
-/// Asks the other members that may have clients with these ids, from any core. Before version 9 ids are not unique, so
-/// nobody is asked.
+/// Asks the other members that may have clients with these ids, from any core.
 ///
 /// # Errors
 /// Such a member does not answer.
@@ -235,7 +226,7 @@ pub(super) async fn ask_about_clients<T: DeserializeOwned + Send + 'static>(
 ) -> Result<Vec<T>, Refused> {
     let lives = BTreeSet::from_iter(ids.into_iter().filter_map(node_of_client));
     let work = async move |core: &CoreRc| {
-        let Some(view) = view::seen(core).filter(|view| view.map.version >= LOG_3_VERSION) else {
+        let Some(view) = view::seen(core) else {
             return Ok(Vec::new());
         };
         // A node keeps its clients when it begins a new life, which has a higher number.

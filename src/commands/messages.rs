@@ -127,7 +127,7 @@ pub(super) fn reply_in_turn(
     let receivers = match turn {
         MessageTurn::Any => return None,
         MessageTurn::Unheard if state.solo => 0,
-        // The primary is an older program, which has looked for subscribers before the commit.
+        // The primary has looked for subscribers before the commit.
         MessageTurn::Unheard => return None,
         MessageTurn::Ticket(_) => state.messages.receivers(kind, channel),
     };
@@ -174,7 +174,7 @@ pub(crate) fn confirmed(core: &CoreRc) -> impl Future<Output = ()> + Send + use<
 fn check_events(core: &CoreRc) -> Answered {
     if core.clustered && !core.state.borrow().settings.has_log {
         let text = "ERR a leaderless cluster does not report changes of keys, because no node sees them all; run \
-                    `gridkv-node admin upgrade`, then `gridkv-node admin replication log`";
+                    `gridkv-node admin replication log`";
         return Err(text.into());
     }
     Ok(())

@@ -22,8 +22,7 @@ use crate::cores::transactions::each_core_unlocked;
 use crate::follow::{LinkSettings, LinkState, PrimaryLink};
 
 const SHARED: &str = "ERR REPLICAOF replaces all data of this node, and other nodes hold a part of it: send it to a \
-                      node that is alone, or first run `gridkv-node admin upgrade` and `gridkv-node admin replication \
-                      log`";
+                      node that is alone, or first run `gridkv-node admin replication log`";
 const NO_PORT: &str = "ERR this node has no port for clients, which REPLICAOF needs: set `listen`";
 const NO_HOST: &str = "ERR this is not the name or the address of a host";
 /// No name in the DNS is longer.

@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use data_encoding::BASE64;
-use gridkv_cluster::map::{LOG_2_VERSION, LOG_4_VERSION, Member};
+use gridkv_cluster::map::Member;
 use gridkv_engine::command::{CommandId, Spec};
 use gridkv_engine::reply::Reply;
 use gridkv_net::request::packed::Transaction;
@@ -107,8 +107,7 @@ pub(super) async fn fetch_missing(core: &CoreRc, names: BTreeSet<String>) {
     }
     let fetch = async move |core: &CoreRc| {
         let mut members = inquiries::others(core);
-        let version = view::seen(core).map_or(0, |view| view.map.version);
-        members.retain(|member| version >= LOG_4_VERSION && inquiries::runs(core, member.no));
+        members.retain(|member| inquiries::runs(core, member.no));
         for name in names.into_iter().take(MOST_MISSING) {
             let found = inquiries::ask::<Option<String>>(core, members, &Inquiry::Script(name), SHORT_PATIENCE).await;
             let text = found.iter().find_map(|(_, text)| BASE64.decode(text.as_ref()?.as_bytes()).ok());
@@ -155,7 +154,7 @@ pub(super) async fn fetch(core: &CoreRc, members: Vec<Member>) {
 /// The link to a member is back. The inquiry also makes the two compare their maps, and so their users, at once.
 pub(crate) fn on_relinked(core: &CoreRc, peer: SocketAddr) {
     drop(spawn_counted(core, async move |core| {
-        let Some(view) = view::seen(core).filter(|view| view.map.version >= LOG_2_VERSION) else { return };
+        let Some(view) = view::seen(core) else { return };
         fetch(core, view.map.present().filter(|it| it.about.peer == peer && it.no != view.me).cloned().collect()).await;
     }));
 }

@@ -5,7 +5,7 @@
 
 use gridkv_cluster::control::SwitchFailure;
 use gridkv_cluster::ids::NodeNo;
-use gridkv_cluster::map::{MapProposal, ReplicationMode, SwitchStage, SwitchStep};
+use gridkv_cluster::map::{MapChange, ReplicationMode, SwitchStage, SwitchStep};
 use serde_json::{Value, json};
 
 use crate::cluster::NodeView;
@@ -30,7 +30,7 @@ pub(crate) async fn begin(core: &CoreRc, view: &NodeView, mode: &[u8]) -> Result
         if let Some(obstacle) = obstacle(view) {
             return Err(format!("ERR {obstacle}").into());
         }
-        let change = MapProposal::Switch { epoch: view.map.epoch, step: SwitchStep::Begin(view.me) };
+        let change = MapChange::Switch { epoch: view.map.epoch, step: SwitchStep::Begin(view.me) };
         view::propose(core, change).await.map_err(|why| format!("ERR {why}"))?;
     }
     let mut status = status(core).await;

@@ -116,8 +116,8 @@ fn progress(layout: &GroupLayout) -> Value {
     }
 }
 
-/// The estimated size of each rule, the named ones first. None in a cluster of an earlier version, which cannot be
-/// asked.
+/// The estimated size of each rule, the named ones first. None in a cluster that runs no work over several
+/// shards.
 pub(super) async fn sizes(core: &CoreRc, layout: &GroupLayout) -> Result<Vec<GroupSize>, String> {
     let RuleSet { named, learned, .. } = layout.rules();
     let of_word = |word: &str| RuleSet::of_named(word.parse().unwrap_or_default());

@@ -4,7 +4,7 @@
 use futures_channel::oneshot;
 use gridkv_cluster::ids::{NodeId, NodeNo};
 use gridkv_cluster::leaderless::repair::SweepStats;
-use gridkv_cluster::map::{Map, MapProposal};
+use gridkv_cluster::map::{Map, MapChange};
 
 use crate::clients::connections::Connections;
 use crate::clock::unix_ms;
@@ -47,8 +47,8 @@ pub(crate) async fn full_members(core: &CoreRc) -> Vec<NodeNo> {
 ///
 /// # Errors
 /// The reason for a refusal.
-pub(crate) async fn propose(core: &CoreRc, change: impl Into<MapProposal>) -> Result<(), String> {
-    order(core, |to| ControlInput::Propose(change.into(), to)).await
+pub(crate) async fn propose(core: &CoreRc, change: MapChange) -> Result<(), String> {
+    order(core, |to| ControlInput::Propose(change, to)).await
 }
 
 /// Lets this node go on without a majority of the voters.

@@ -68,9 +68,8 @@ pub(crate) async fn at_rest<T, E: From<String>>(
 
 /// The mark of a `SCAN` with this cursor, and the cursor without it.
 pub(crate) fn read_cursor(core: &CoreRc, text: &[u8]) -> (WalkMark, Vec<u8>) {
-    let (owners, is_shared) = (&core.topology.owners, core.topology.flushes.is_shared());
-    let (mark, text) = WalkMark::split(text, owners.layout_version() > 0 || is_shared && owners.spans());
-    (mark.unwrap_or_else(|| WalkMark::at(owners.rules().layout(), false)), text)
+    let (mark, text) = WalkMark::split(text);
+    (mark.unwrap_or_else(|| WalkMark::at(core.topology.owners.rules().layout(), false)), text)
 }
 
 /// The cursor for the client after a step that has ended at this one.

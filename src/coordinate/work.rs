@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
-use gridkv_cluster::map::LOG_5_VERSION;
+use gridkv_cluster::map::HIGHEST_VERSION;
 use gridkv_engine::command::{AtomicRole, CommandId, Property, Spec, script_keys};
 use gridkv_engine::database::Database;
 use gridkv_engine::hash::{KeyHash, Keyspace, ShardId};
@@ -253,7 +253,7 @@ impl PlacedWork {
             return declared.iter().for_each(|key| self.keys.add(keyspace.locate(&rules.inner(database, key))));
         }
         self.keys.needs_locks |= role == AtomicRole::AllShards || owners.leaves_shard(spec, args);
-        // A primary of an older program defers fewer commands. With locks, this node runs the work.
+        // In cluster version 10 a primary may defer fewer commands. With locks, this node runs the work.
         self.keys.needs_locks |=
             role == AtomicRole::Deferred && !spec.has(Property::PUBLISHES) && may_meet_old_primary(core);
         self.keys.is_open |= self.keys.needs_locks;
@@ -336,7 +336,7 @@ impl PlacedWork {
 fn may_meet_old_primary(core: &CoreRc) -> bool {
     core.topology.flushes.is_shared()
         && core.topology.owners.spans()
-        && core.replicated_log().is_some_and(|log| log.view().map.version < LOG_5_VERSION)
+        && core.replicated_log().is_some_and(|log| log.view().map.version < HIGHEST_VERSION)
 }
 
 /// Whether work at this level goes to a sequencer.

@@ -5,8 +5,8 @@
 //!   page       next, 0 at the end │ keys │ entries │ inner keys     each key: u32 length, [stamp], bytes
 //! ```
 //!
-//! A page ends at a stop, so its end can be a client's cursor; that of an earlier release may end between two. No value
-//! is read. Leaderless replicas may differ: each stamps its keys, dead ones too, and [`merge`] keeps the newest.
+//! A page ends at a stop, so its end can be a client's cursor. No value is read.
+//! Leaderless replicas may differ: each stamps its keys, dead ones too, and [`merge`] keeps the newest.
 //!
 //! Not here: which shards are asked (`commands/scans/`).
 
@@ -19,7 +19,6 @@ use gridkv_engine::hash::{KeyHash, Keyspace, ShardId};
 use gridkv_engine::store::Store;
 
 use super::choice::KeyChoice;
-use super::scan_cursor::even_position_before;
 
 pub(crate) const UNREADABLE: &str = "ERR a message of another node about a scan cannot be read";
 
@@ -71,7 +70,7 @@ impl KeyPage {
 
     pub(crate) fn read(mut bytes: &[u8]) -> Option<KeyPage> {
         let [next, keys, entries] = take_numbers(&mut bytes)?;
-        let (next, fields) = ((next != 0).then_some(even_position_before(KeyHash(next))), bytes.to_vec());
+        let (next, fields) = ((next != 0).then_some(KeyHash(next).stop_before()), bytes.to_vec());
         while take_field(&mut bytes).is_some() {}
         // No sum over all shards overflows.
         let is_valid = bytes.is_empty() && keys.max(entries) < 1 << 48;

@@ -72,22 +72,22 @@ pub(crate) enum ShareRequest<'a> {
     Sweep(&'a [u8]),
     /// The reply is a [`ShardSurvey`](super::layout::ShardSurvey).
     Survey(&'a [u8]),
-    /// From version 9 on. If it passes, the reply is a [`PreparedShare`], and then that of its check.
+    /// If it passes, the reply is a [`PreparedShare`], and then that of its check.
     Prepare(Preparation<'a>),
-    /// From version 9 on: as `Commands`, at the time of their transaction.
+    /// As `Commands`, at the time of their transaction.
     CommandsAt { time: Millis, packed: &'a [u8], protocol: Protocol, is_limited: bool },
-    /// From version 9 on: a share of work with messages, without [`SHARE_FORM`]; it may be empty. The reply is a field
+    /// A share of work with messages, without [`SHARE_FORM`]; it may be empty. The reply is a field
     /// with the names that were noted for the keys before, and then that of the share.
     Publishing { name: TicketName, hashes: &'a [u8], share: &'a [u8] },
-    /// From version 9 on: as `Lend`, but of a large collection another node gets only the name.
+    /// As `Lend`, but of a large collection another node gets only the name.
     LendSmall(&'a [u8]),
-    /// From version 9 on: the bytes of [`DistantSteps`](super::atomic::distant::DistantSteps).
+    /// The bytes of [`DistantSteps`](super::atomic::distant::DistantSteps).
     Distant(&'a [u8]),
-    /// From version 10 on: gives the shard a flush mark, so that its primary deletes the keys of a database in slices.
+    /// Gives the shard a flush mark, so that its primary deletes the keys of a database in slices.
     BeginFlush(Database),
-    /// From version 10 on. The reply is the number of keys that a flush has yet to delete, or empty without a mark.
+    /// The reply is the number of keys that a flush has yet to delete, or empty without a mark.
     FlushRest,
-    /// From version 10 on. It must run at the primary.
+    /// It must run at the primary.
     Capture(CaptureStep),
 }
 

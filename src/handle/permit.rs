@@ -3,8 +3,8 @@
 //! The store that orders the key's writes keeps a permit (`engine/src/store/permits.rs`). Each step is a transaction
 //! that watches this permit, so it takes the way of all writes, and waits for the same locks.
 //!
-//! The primary of an older release grants nothing. There a load watches its key, and has a permit of this node for the
-//! deletes that a watch misses.
+//! A store that does not see all deletes of the key grants nothing. There a load watches its key, and has a permit of
+//! this node for the deletes that a watch misses.
 
 use gridkv_engine::store::PermitStep;
 use gridkv_net::request::packed::{Watched, WatchedState};

@@ -3,7 +3,7 @@
 //! Such a client signs its writes, so that its core knows them among all changes (`NOLOOP`). A write that loses its
 //! signature on the way only causes an invalidation too many. Its scripts tell which keys they have used.
 //!
-//! Between nodes both need cluster version 9. Not here: what its core does with them (`tracking`, `own_requests`).
+//! Not here: what its core does with them (`tracking`, `own_requests`).
 
 use std::collections::BTreeSet;
 

@@ -41,16 +41,13 @@ struct NeighbourState {
     answered: Option<u64>,
     /// The round behind this core's last greeting, until it is answered.
     greeting: Option<u64>,
-    /// Whether the program of a node knows the letters of cluster version 10.
-    knows_gaps: bool,
     /// Whether it has said farewell. No round waits for it then.
     has_left: bool,
 }
 
 impl NeighbourState {
     fn send(&mut self, to: Neighbour, letter: Letter<'_>) {
-        let is_new = matches!(letter, Letter::Farewell | Letter::Carried { .. });
-        if to.is_node() && (!letter.crosses_nodes() || is_new && !self.knows_gaps) {
+        if to.is_node() && !letter.crosses_nodes() {
             return;
         }
         if self.parcels.back().is_none_or(|last| last.len() >= PARCEL_BYTES) {
@@ -195,8 +192,7 @@ impl Broker {
         self.tell_want_of_all();
     }
 
-    pub(super) fn on_link_up(&mut self, node: Neighbour, knows_gaps: bool) {
-        self.neighbours.entry(node).or_default().knows_gaps = knows_gaps;
+    pub(super) fn on_link_up(&mut self, node: Neighbour) {
         self.greet(node, true);
     }
 
@@ -240,10 +236,7 @@ impl Broker {
                 self.neighbours.entry(node).and_modify(|state| state.send(node, Letter::Ask(round)));
             }
             if let Some(notice) = member.due_notice(now, &mut self.last_notice).map(Letter::to_bytes) {
-                match self.neighbours.get(&node) {
-                    Some(state) if !state.knows_gaps => member.on_noted(self.last_notice),
-                    _ => notices.push((node, notice)),
-                }
+                notices.push((node, notice));
             }
         }
         notices.into_iter().for_each(|(node, notice)| self.carry(node, &notice));
@@ -254,8 +247,7 @@ impl Broker {
     /// Sends a letter to a member over its link, if it has one, and through a third node.
     fn carry(&mut self, node: Neighbour, letter: &[u8]) {
         let (Neighbour::Node(no), Some(member)) = (node, self.members.get(&node)) else { return };
-        let mut thirds =
-            self.neighbours.iter().filter(|(it, state)| **it != node && state.knows_gaps && !state.has_left);
+        let mut thirds = self.neighbours.iter().filter(|(it, state)| **it != node && it.is_node() && !state.has_left);
         let way = member.failed_ways.checked_rem(thirds.clone().count());
         let third = way.and_then(|way| thirds.nth(way)).map(|(third, _)| *third);
         third.into_iter().chain([node]).for_each(|carrier| self.send_through(carrier, no, letter));

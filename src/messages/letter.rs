@@ -45,8 +45,7 @@ pub(super) enum Letter<'a> {
     Functions(&'a [u8]),
     /// The application has dropped this stream.
     EndStream(u64),
-    /// The bytes of a [ticket](gridkv_cluster::spanning::tickets), and its messages. Between nodes from cluster version
-    /// 9 on.
+    /// The bytes of a [ticket](gridkv_cluster::spanning::tickets), and its messages.
     Ordered {
         ticket: &'a [u8],
         letters: &'a [u8],
@@ -61,7 +60,7 @@ pub(super) enum Letter<'a> {
     Late(TicketName),
     /// Whether the first core needs all messages, because it does not know the subscriptions of some member.
     WantAll(bool),
-    /// The sender stops, and has no subscriber any more. Only for programs that speak cluster version 10.
+    /// The sender stops, and has no subscriber any more.
     Farewell,
     /// A letter between two nodes, which a third one may pass on. For the same programs.
     Carried {

@@ -22,12 +22,12 @@ impl CoreMessages {
         self.is_due = true;
     }
 
-    /// The link to the first core of a node has come up. Its program may know the letters of cluster version 10.
-    pub(crate) fn on_link_up(&mut self, now: Millis, node: u16, knows_gaps: bool) {
+    /// The link to the first core of a node has come up.
+    pub(crate) fn on_link_up(&mut self, now: Millis, node: u16) {
         let is_older = node < self.broker.me;
         let node = Neighbour::Node(node);
         let is_first = self.broker.members.get(&node).is_some_and(|member| member.kept_bytes().is_some());
-        self.broker.on_link_up(node, knows_gaps);
+        self.broker.on_link_up(node);
         // Such a node has missed no ticket that this one knows.
         if !(is_first && is_older) {
             self.tell_passed(now, node);

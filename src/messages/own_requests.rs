@@ -12,10 +12,10 @@ use super::topics::{Subscriber, TopicKind};
 use super::tracking::TrackingMode;
 
 impl CoreMessages {
-    /// A connection of this node as an author, if any client of the node keeps a cache and all nodes know authors.
+    /// A connection of this node as an author, if it is in a cluster and any of its clients keeps a cache.
     pub(crate) fn author_of(&self, core: u16, conn: u64) -> Option<KeyAuthor> {
         let trackers = self.topics().of_kind(TopicKind::Changes).values().next()?.count(|behind| !behind.is_node());
-        (trackers > 0 && self.has_version_9()).then(|| KeyAuthor::of(self.post.id, core, conn))
+        (trackers > 0 && self.is_clustered).then(|| KeyAuthor::of(self.post.id, core, conn))
     }
 
     /// A client of this core sends coordinated work, and nothing else until that has ended.

@@ -38,7 +38,6 @@ impl MessageWorld {
             let signals = (0..2).map(|_| Arc::new(Signal::new(alarm().unwrap().rung)));
             let post = Arc::new(PostOffice::new(u64::from(me) << 32, signals));
             let mut cores = [0, 1].map(|here| CoreMessages::new(here, post.clone(), Arc::default(), true));
-            cores[0].share_tickets(true);
             cores[0].on_members(1000, me, &NODES.into_iter().filter(|no| *no != me).collect());
             (me, cores)
         };
@@ -58,7 +57,7 @@ impl MessageWorld {
     fn set_link(&mut self, from: u16, to: u16, is_up: bool) {
         let now = self.now;
         if is_up && from != to && !self.links.contains_key(&(from, to)) {
-            self.core(from, 0).on_link_up(now, to, true);
+            self.core(from, 0).on_link_up(now, to);
             self.links.insert((from, to), Vec::new());
         } else if !is_up && self.links.remove(&(from, to)).is_some() {
             self.core(from, 0).on_link_down(now, to, LinkEnding::Closed);

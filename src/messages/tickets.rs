@@ -61,8 +61,6 @@ pub(super) struct TicketDesk {
     paused: BTreeMap<Neighbour, TicketName>,
     /// The `Released` and `Late` of this turn, each with the core of its client.
     released: Vec<(Option<Neighbour>, Letter<'static>)>,
-    /// Whether all nodes know these letters.
-    is_shared: bool,
 }
 
 /// The messages of one ticket.
@@ -73,16 +71,6 @@ impl CoreMessages {
     #[inline]
     pub(crate) fn has_channels(&self) -> bool {
         TopicKind::OF_CHANNELS.iter().any(|kind| !self.topics().of_kind(*kind).is_empty())
-    }
-
-    /// Sets whether the cluster has version 9.
-    #[inline]
-    pub(crate) fn share_tickets(&mut self, is_shared: bool) {
-        self.tickets.is_shared = is_shared;
-    }
-
-    pub(crate) fn has_version_9(&self) -> bool {
-        self.tickets.is_shared
     }
 
     /// Its holder must publish with it, if only nothing.
@@ -166,7 +154,7 @@ impl CoreMessages {
             (Letter::Ordered { ticket: bytes, letters }, _) => {
                 let Some(MessageTicket { name, mut after }) = MessageTicket::read(bytes) else { return };
                 self.gaps.expected.take(name);
-                if !is_foreign && self.tickets.is_shared {
+                if !is_foreign && self.is_clustered {
                     self.broker.send_ticket(bytes, letters);
                 }
                 let mut letters = letters;
@@ -230,7 +218,7 @@ impl CoreMessages {
 
     /// The link to a node has come up. That node must not wait for names that it has missed.
     pub(super) fn tell_passed(&mut self, now: Millis, node: Neighbour) {
-        let TicketDesk { is_shared: true, line, waiting, late, .. } = &mut self.tickets else { return };
+        let TicketDesk { line, waiting, late, .. } = &mut self.tickets;
         self.broker.send(node, Letter::Passed(&line.passed_runs()));
         for &name in waiting.iter().map(|(_, _, name)| name).chain(&*late) {
             line.add(now, None, vec![name], HeldMail::Missed(node, name));
@@ -244,8 +232,8 @@ impl CoreMessages {
                 HeldMail::Letters(name, letters, from, has_waited) => {
                     self.queued_bytes -= letters.len() + size_of::<HeldMail>();
                     let is_own = !from.is_some_and(Neighbour::is_node);
-                    self.spread(&letters, is_own && !self.tickets.is_shared, sink);
-                    if is_own && has_waited && self.tickets.is_shared {
+                    self.spread(&letters, sink);
+                    if is_own && has_waited && self.is_clustered {
                         self.broker.send_await(name);
                     }
                     self.tickets.late.remove(&name);
@@ -270,12 +258,12 @@ impl CoreMessages {
         }
     }
 
-    /// Gives the messages of a ticket to the cores of this node, and perhaps to other nodes.
-    fn spread(&mut self, mut letters: &[u8], to_nodes: bool, sink: &mut impl PushSink) {
+    /// Gives the messages of a ticket to the cores of this node.
+    fn spread(&mut self, mut letters: &[u8], sink: &mut impl PushSink) {
         let mut buffer = Vec::new();
         while let Some(letter @ Letter::Publish { kind, name, body }) = Letter::take(&mut letters) {
             if TopicKind::OF_CHANNELS.contains(&kind) {
-                self.broker.pass_on((!to_nodes).then_some(Neighbour::Node(0)), kind, name, letter);
+                self.broker.pass_on(Some(Neighbour::Node(0)), kind, name, letter);
                 self.deliver_behind_runs(None, (kind, name, body), &mut buffer, sink);
             }
         }

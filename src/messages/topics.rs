@@ -74,7 +74,6 @@ impl TopicKind {
         matches!(self, TopicKind::Pattern | TopicKind::SentinelPattern)
     }
 
-    /// Older nodes ignore `Redirect`.
     pub(super) fn crosses_nodes(self) -> bool {
         self <= TopicKind::Changes || self == TopicKind::Redirect
     }

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
-use gridkv_cluster::map::{LOG_4_VERSION, Map, NodeStorage, ReplicationMode};
+use gridkv_cluster::map::{Map, NodeStorage, ReplicationMode};
 use gridkv_engine::database::Database;
 use gridkv_engine::disk::{self, BackupManifest, DataDirectory, DiskError, FileState, SHARDS_FILE};
 
@@ -13,7 +13,7 @@ use crate::cluster::directory::{Directory, Opened};
 use crate::cluster::holdings::Holdings;
 use crate::config::together::require_rules;
 use crate::config::{ClusterConfig, SCRATCH_BACKEND};
-use crate::node::migrations::{directories, old_keys};
+use crate::node::migrations::{directories, old_keys, older_cluster};
 use crate::node::platform::Patience;
 use crate::node::remembered::RememberedMode;
 use crate::node::{change_of_backend, remembered};
@@ -40,6 +40,7 @@ impl NodeFiles {
     /// # Errors
     /// [`Error::Start`], with what to do.
     pub(super) fn open(config: &Config, patience: &Patience, seed: u64) -> Result<NodeFiles, Error> {
+        older_cluster::refuse_if_running(config)?;
         config.data.iter().for_each(|data| DataDirectory::make_room_for_start(&data.dir));
         let rules = config.together_rules();
         let open = |of: &ClusterConfig| patience.wait_for(|| open_own(config, of));
@@ -109,10 +110,9 @@ impl NodeFiles {
             }
         }
         let was_alone = known.as_ref().is_some_and(|map| map.present().count() == 1 && map.holders().len() == 1);
-        let of_cluster =
-            known.as_ref().filter(|map| map.version >= LOG_4_VERSION).map_or(0, |map| map.databases.into());
+        let of_cluster = known.as_ref().map_or(0, |map| map.databases.into());
         let has_peers = match &known {
-            Some(map) => map.version >= LOG_4_VERSION && map.present().count() > 1,
+            Some(map) => map.present().count() > 1,
             None => forgotten_cluster.is_some() && config.cluster.as_ref().is_some_and(|it| !it.seeds.is_empty()),
         };
         let databases = if has_peers { Database::MOST } else { config.limits.databases.max(of_cluster) };
@@ -188,7 +188,8 @@ pub(super) fn set_damage_aside(config: &Config, error: &Error) -> bool {
     !DataDirectory::exists(&data.dir)
 }
 
-/// Empties the directory of a node that a cluster in memory has refused, if nothing depends on its files.
+/// Empties the directory of a node that cannot join a cluster in memory or of an older version, if nothing depends on
+/// its files.
 pub(super) fn remove_unused(config: &Config) {
     let (Some(data), Some(cluster @ ClusterConfig { dir: Some(dir), .. })) = (&config.data, &config.cluster) else {
         return;

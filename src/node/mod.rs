@@ -46,6 +46,7 @@ use crate::data::read_cache::{self, ReadCache};
 use crate::node::files::NodeFiles;
 use crate::node::keys::NodeKeys;
 use crate::node::launch::{ClusterStart, CoreStart};
+use crate::node::migrations::older_cluster;
 use crate::node::platform::Patience;
 use crate::node::probes::StartProbes;
 use crate::turn::watch;
@@ -135,7 +136,9 @@ impl Drop for RunningNode {
 pub(crate) fn start(config: Config, read_cache: Option<u64>) -> Result<RunningNode, Error> {
     match start_once(config.clone(), read_cache, None) {
         Err(error) if files::set_damage_aside(&config, &error) => start_once(config, read_cache, None),
-        Err(Error::Start(why)) if why.storage_of_cluster() == Some(StorageKind::Memory) => {
+        Err(Error::Start(why))
+            if why.storage_of_cluster() == Some(StorageKind::Memory) || older_cluster::is_refusal(&why) =>
+        {
             files::remove_unused(&config);
             Err(why.into())
         }

@@ -21,15 +21,15 @@ fn version_and_mode(node: &Node) -> (u64, String) {
 
 #[test]
 fn the_founder_sets_the_mode_and_a_joiner_with_the_other_one_warns() {
-    for (mode, other, version) in [("log", "leaderless", 11), ("leaderless", "log", 6)] {
+    for (mode, other) in [("log", "leaderless"), ("leaderless", "log")] {
         let [first, second, third] = [(); 3].map(|()| free_peer_address().to_string());
         let founder = begin(&first, &["--replication", mode]);
-        assert_eq!(version_and_mode(&founder), (version, mode.into()));
+        assert_eq!(version_and_mode(&founder), (11, mode.into()));
         assert!(founder.output().contains("the setting `replication` says so"));
         let differing = begin(&second, &["--seed", &first, "--replication", other]);
         let indifferent = begin(&third, &["--seed", &first]);
         for joiner in [&differing, &indifferent] {
-            assert_eq!(version_and_mode(joiner), (version, mode.into()));
+            assert_eq!(version_and_mode(joiner), (11, mode.into()));
         }
         let warning = format!("the cluster has replication {mode}; this node's setting, {other}, has no effect");
         assert!(differing.output().contains(&warning));
@@ -70,7 +70,7 @@ fn values_on_disk_are_refused_in_a_cluster_with_the_log() {
 }
 
 #[test]
-fn a_node_that_is_alone_upgrades_keeps_its_data_and_admits_others() {
+fn a_new_cluster_needs_no_upgrade_and_each_directory_names_its_version() {
     let scratch = Scratch::new("upgrade-alone");
     let dir = scratch.join("node");
     let (first, second) = (free_peer_address().to_string(), free_peer_address().to_string());
@@ -82,7 +82,6 @@ fn a_node_that_is_alone_upgrades_keeps_its_data_and_admits_others() {
     let mut node = begin(&first, &on_disk(0));
     node.until_ready();
     assert_eq!(node.connect().call(&["SET", "k", "v"]), Reply::ok());
-    assert!(node.admin(&["status"]).text().contains("6; this node's program speaks 11\n") && !has_version(0));
 
     let monitor = ["ACL", "SETUSER", "monitor", "on", ">sesame", "+cluster|info"];
     assert_eq!(node.connect().call(&monitor), Reply::ok());

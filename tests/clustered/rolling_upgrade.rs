@@ -4,6 +4,7 @@
 //! `GRIDKV_RELEASES` names a folder with the `gridkv-node` of the release, under the release's name.
 //! `scripts/test-long` builds it.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
@@ -334,6 +335,14 @@ fn appearance(node: &Node) -> [bool; 2] {
     ["aof_enabled:1", "cluster_enabled:1"].map(|line| info.contains(line))
 }
 
+/// The release bootstraps a leaderless cluster at an older version.
+fn raise_to_released_version(nodes: &[Node]) {
+    admin(&nodes[0], &["upgrade"]).unwrap();
+    for node in nodes {
+        until("each node has the version", || (node.status()["version"] == RELEASED_VERSION).then_some(()));
+    }
+}
+
 /// The release names the format that it cannot read, and does not take it for damage.
 fn assert_data_is_refused(member: &Member, released: &Path) {
     let data = member.dir.join("data");
@@ -359,6 +368,9 @@ fn upgrade(members: &[Member]) {
     std::thread::scope(|scope| {
         let _cleanup = RaiseOnDrop(&is_over);
         until_whole(&nodes);
+        if !has_log {
+            raise_to_released_version(&nodes);
+        }
         let (version, looks) = (nodes[0].status()["version"].clone(), appearance(&nodes[0]));
         assert_eq!(looks, [is_on_disk, !flags.contains(&"standalone")]);
         if has_log {
@@ -433,6 +445,75 @@ fn a_cluster_without_the_sequence_upgrades() {
 #[ignore = "needs the programs of the releases"]
 fn a_leaderless_cluster_upgrades() {
     upgrade(&plan(&[1, 2, 1], &["--replication", "leaderless"]));
+}
+
+/// The files below a directory, which may be missing.
+fn files_below(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let paths = fs::read_dir(dir).into_iter().flatten().map(|entry| entry.unwrap().path());
+    let files_at = |path: PathBuf| match path.is_dir() {
+        true => files_below(&path),
+        false => [(path.clone(), fs::read(path).unwrap())].into(),
+    };
+    paths.flat_map(files_at).collect()
+}
+
+/// Asserts that this program ends as that member, and says what to do about the older version of its cluster.
+fn assert_meets_older_cluster(member: &Member) {
+    let mut node = begin(member, node_binary());
+    assert!(!node.wait().success());
+    let said = node.output();
+    assert!(said.contains("runs at a version below 10") && said.contains("`gridkv-node admin upgrade`"), "{said}");
+}
+
+/// A new node and a member start with this program. Then the operator takes either way that the error names.
+#[test]
+#[ignore = "needs the programs of the releases"]
+fn a_node_changes_nothing_in_a_running_cluster_of_an_older_version() {
+    let (released, folder) = (released_program(), Scratch::new("older"));
+    fs::write(folder.join("secret"), Command::new(&released).arg("secret").output().unwrap().stdout).unwrap();
+    let on_disk = ["--backend", "file", "--replicas", "1"];
+    for flags in [&on_disk[..], &["--backend", "memory", "--secret-file", &folder.at("secret")]] {
+        let mut members = plan(&[1, 2, 1, 1], &[&["--replication", "leaderless"], flags].concat());
+        let (newcomer, is_on_disk) = (members.pop().unwrap(), flags == on_disk);
+        let mut nodes = start_all(&members, &released);
+        let until_at_rest = |nodes: &[Node]| {
+            let is_at_rest = |status: Value| {
+                ["degraded", "blocked", "moving", "filling"].iter().all(|what| status["shards"][what] == 0)
+                    && status["members"]["alive"] == 3
+                    && status["here"]["copies"].as_u64() >= Some(10)
+            };
+            until("the shards are spread", || nodes.iter().all(|node| is_at_rest(node.status())).then_some(()));
+        };
+        until_at_rest(&nodes);
+        assert!(for_keys(&nodes[0], |key| format!("SET k{key} v{key}")).iter().all(|reply| *reply == Reply::ok()));
+
+        assert_meets_older_cluster(&newcomer);
+        assert!(!is_on_disk || files_below(&newcomer.dir).is_empty(), "{:?}", files_below(&newcomer.dir).keys());
+        assert_eq!(nodes[0].status()["members"]["present"], 3, "the newcomer was admitted");
+
+        stop(&mut nodes[1]);
+        let files = files_below(&members[1].dir);
+        assert_meets_older_cluster(&members[1]);
+        assert!(files_below(&members[1].dir) == files);
+        nodes[1] = start(&members[1], &released);
+        until_at_rest(&nodes);
+
+        if is_on_disk {
+            nodes.iter_mut().for_each(stop);
+            nodes = Vec::from_iter(members.iter().map(|member| begin(member, node_binary())));
+            nodes.iter_mut().for_each(Node::until_ready);
+        } else {
+            raise_to_released_version(&nodes);
+            stop(&mut nodes[1]);
+            nodes[1] = start(&members[1], node_binary());
+        }
+        until_at_rest(&nodes);
+        let joined = start(&newcomer, node_binary());
+        assert_eq!(joined.status()["version"], RELEASED_VERSION);
+        let read = || Some(for_keys(&joined, |key| format!("GET k{key}")));
+        let values = until("every key is served", || read().filter(|all| !all.iter().any(Reply::is_error)));
+        assert!(values.into_iter().eq((0..KEYS).map(|key| Reply::bulk(format!("v{key}")))));
+    }
 }
 
 #[test]

@@ -18,7 +18,7 @@ fn an_application_sees_the_mode_the_version_and_the_primaries() {
     let view = |db: &GridKv| block_on(db.cluster_status()).unwrap().unwrap();
     let alone = start(ReplicationMode::Leaderless, &[]);
     let seen = view(&alone);
-    assert_eq!((seen.replication, seen.version, seen.primaries.len()), (ReplicationMode::Leaderless, 6, 0));
+    assert_eq!((seen.replication, seen.version, seen.primaries.len()), (ReplicationMode::Leaderless, 11, 0));
     assert!(Arc::ptr_eq(&seen.map, &view(&alone).map), "a map is converted once");
 
     let first = start(ReplicationMode::Log, &[]);

@@ -153,11 +153,10 @@ fn count(at: SocketAddr, acknowledged: &AtomicI64, is_over: &AtomicBool, has_fau
     }
 }
 
-/// A leaderless cluster that is upgraded, with data.
+/// A leaderless cluster with data.
 fn prepare(nodes: &[Node]) {
     until_whole(nodes);
     fill(&nodes[0]);
-    until("the cluster is upgraded", || nodes[0].admin(&["upgrade"]).result().ok());
 }
 
 #[test]
@@ -165,8 +164,6 @@ fn a_cluster_switches_under_load_and_no_client_sees_an_error() {
     // With four nodes, each lacks some shards. Their numbers of cores differ.
     let plan = plan(&[1, 2, 1, 2]);
     let nodes: Vec<Node> = (0..4).map(|at| start(&plan, at)).collect();
-    until_whole(&nodes);
-    assert!(nodes[0].admin(&["replication", "log"]).failure().contains("gridkv-node admin upgrade"));
     prepare(&nodes);
     until("every node orders commands, so that no change of orderers disturbs the clients", || {
         nodes[0].json("MEMBERS").as_array()?.iter().all(|member| member["orders"] != 0).then_some(())

@@ -582,6 +582,8 @@ fn assert_clusters_come_back(is_wanted: fn(&str) -> bool) {
             assert_eq!(info_says(node, "aof_enabled:1"), is_on_disk);
             assert!(has_rules || info_says(node, "cluster_enabled:1"), "the cluster has lost its server mode");
         }
+        assert_eq!(ask(&nodes[0], "STATUS")["version"], 10, "an older map is raised, and only so far");
+        until("the cluster takes the next version", || nodes[0].admin(&["upgrade"]).result().ok());
         write_over(&nodes[1], &mut keys);
         if is_on_disk {
             snapshot(&nodes[0], &copy.at("node0"));

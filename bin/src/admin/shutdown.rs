@@ -22,7 +22,7 @@ impl ShutdownFlags {
     pub(super) fn options() -> [Arg; 2] {
         [
             flag("yes", "Do not ask, even if data in memory is lost or applications lose their embedded nodes"),
-            flag("force", "Stop the other nodes, even if some are unreachable or run an older program"),
+            flag("force", "Stop the other nodes, even if some are unreachable"),
         ]
     }
 

@@ -12,7 +12,7 @@ use super::life::OwnLife;
 use super::message::{Body, Sender, Ticket};
 use super::proposals::{MapOutcome, result_of};
 use crate::ids::{NodeId, NodeNo, Now};
-use crate::map::{Candidate, LOG_2_VERSION, MAX_MEMBERS, Map, MapProposal, MapRefusal};
+use crate::map::{Candidate, Map, MapChange, MapRefusal};
 use crate::register::ProposalOutcome;
 
 /// How long a ticket is valid.
@@ -30,7 +30,7 @@ pub(super) enum JoinAnswer {
     /// It sends a new ticket.
     Ticket,
     /// It proposes to admit the node.
-    Propose(MapProposal),
+    Propose(MapChange),
 }
 
 /// See the file's head.
@@ -94,7 +94,7 @@ impl Admission {
         if let Some(why) = self.closed.filter(|_| map.last_life_of(candidate.id).is_none()) {
             return JoinAnswer::Reply(Body::Refused { boot: candidate.boot, why: why.to_owned() });
         }
-        JoinAnswer::Propose(MapProposal::AdmitAsked { displaces: map.displaced_by(&candidate), candidate, highest })
+        JoinAnswer::Propose(MapChange::AdmitAsked { displaces: map.displaced_by(&candidate), candidate, highest })
     }
 }
 
@@ -126,13 +126,6 @@ pub(super) fn after_proposal(
             Err(why) => refuse(why),
         },
     }
-}
-
-/// Whether a refusal only means that the older program which sent it has given all numbers once. It calls the cluster
-/// full then. This node asks on, and proposes its admission itself.
-pub(super) fn lacks_numbers(life: &OwnLife, highest: u16, why: &str) -> bool {
-    let has_room = life.map().is_none_or(|map| map.members.len() < MAX_MEMBERS);
-    highest < LOG_2_VERSION && has_room && why == MapRefusal::Full.to_string()
 }
 
 /// The address of the live node with that id, if it is not `at`.

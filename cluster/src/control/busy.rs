@@ -12,7 +12,7 @@ use super::events::ControlOutput;
 use super::life::OwnLife;
 use crate::busy::{BusyNotice, CoreStall, NOTICE_MS};
 use crate::ids::{NodeId, NodeNo};
-use crate::map::{LOG_2_VERSION, MAX_MEMBERS};
+use crate::map::MAX_MEMBERS;
 use crate::planted::{Bug, Planted};
 
 /// A heartbeat is missing so long after the last one.
@@ -35,7 +35,7 @@ pub(super) struct BusyMembers {
 impl BusyMembers {
     /// Expects heartbeats of the other members, if the cores rely on them.
     pub(super) fn on_map(&mut self, now: Millis, life: &OwnLife) {
-        let map = life.map_as_member().filter(|map| map.has_log() && map.version >= LOG_2_VERSION);
+        let map = life.map_as_member().filter(|map| map.has_log());
         let others = map.iter().flat_map(|map| map.present()).map(|member| member.no).filter(|&no| no != life.me());
         self.missed_at = others.map(|no| (no, self.missed_at.get(&no).copied().unwrap_or(now + MISSING_MS))).collect();
         self.heard_at = self.missed_at.keys().map(|no| (*no, self.heard_at.get(no).copied().unwrap_or(now))).collect();

@@ -1,7 +1,6 @@
 //! Calls: bytes that the driver of one member sends to that of another, as for a backup of the cluster.
 //!
-//! A call may be lost, and nothing answers or repeats it here. Only present lives send and receive them. A program
-//! that speaks only cluster version 6 drops them.
+//! A call may be lost, and nothing answers or repeats it here. Only present lives send and receive them.
 
 use super::events::ControlOutput;
 use super::life::OwnLife;

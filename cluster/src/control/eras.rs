@@ -14,7 +14,7 @@ use super::life::OwnLife;
 use super::message::Body;
 use crate::era::{EraReport, PartsReport, next_step};
 use crate::ids::NodeNo;
-use crate::map::{EraStage, EraStep, Map, MapProposal};
+use crate::map::{EraStage, EraStep, Map, MapChange};
 use crate::planted::{Bug, Planted};
 
 /// For how long a spread era waits for the report of a shard. That is time for the usual promotion.
@@ -44,13 +44,13 @@ impl EraReports {
         (now, life): (Millis, &OwnLife),
         (from, report): (NodeNo, EraReport),
         planted: Planted,
-    ) -> Option<MapProposal> {
+    ) -> Option<MapChange> {
         let map = life.map_as_member().filter(|map| map.member(from).is_some())?;
         let report = match report {
             EraReport::Parts(report) => report,
-            EraReport::Stalled(era) => return Some(MapProposal::Era { era, step: EraStep::Close }),
+            EraReport::Stalled(era) => return Some(MapChange::Era { era, step: EraStep::Close }),
             EraReport::Returned(shards) => {
-                return Some(MapProposal::Era { era: map.sequence.era, step: EraStep::Readmit(shards) });
+                return Some(MapChange::Era { era: map.sequence.era, step: EraStep::Readmit(shards) });
             }
         };
         if report.epoch < self.epoch || usize::from(report.first_shard) >= map.placements.len() {
@@ -61,7 +61,7 @@ impl EraReports {
         self.reports.insert((from, report.first_shard), report);
         // Only the map of the reports says which shards take part.
         let step = (map.epoch == self.epoch).then(|| self.step(now, map, planted))??;
-        Some(MapProposal::Era { era: map.sequence.era, step })
+        Some(MapChange::Era { era: map.sequence.era, step })
     }
 
     fn step(&self, now: Millis, map: &Map, planted: Planted) -> Option<EraStep> {

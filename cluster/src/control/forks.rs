@@ -16,7 +16,7 @@ use super::events::ControlOutput;
 use super::life::OwnLife;
 use super::message::Body;
 use crate::ids::Now;
-use crate::map::{Map, MapProposal};
+use crate::map::{Map, MapChange};
 use crate::planted::{Bug, Planted};
 
 /// How often a fork is reported and its end proposed.
@@ -68,7 +68,7 @@ impl MapForks {
 
     /// Whether a voter must refuse a value: it would undo a chosen map, or go on with another branch.
     pub(super) fn forbids(&self, life: &OwnLife, value: &[u8]) -> bool {
-        let Some(chosen) = self.winner(life).or(life.map()).filter(|map| map.has_lineage()) else { return false };
+        let Some(chosen) = self.winner(life).or(life.map()).filter(|map| map.has_log()) else { return false };
         Map::decode(value).is_ok_and(|map| map.is_superseded_by(chosen)) && !self.planted.has(Bug::ForksUnnoticed)
     }
 
@@ -77,7 +77,7 @@ impl MapForks {
     }
 
     /// Shows both maps to the nodes of both branches, if that is due. Returns the change that ends the fork.
-    pub(super) fn on_deadline(&mut self, now: Now, life: &OwnLife, out: &mut ControlOutput) -> Option<MapProposal> {
+    pub(super) fn on_deadline(&mut self, now: Now, life: &OwnLife, out: &mut ControlOutput) -> Option<MapChange> {
         let (rival, act_at) = self.rival.as_mut().filter(|(_, act_at)| *act_at <= now.mono)?;
         *act_at = now.mono + AGAIN_MS;
         let (own, rival) = (life.map()?, &*rival);
@@ -88,6 +88,6 @@ impl MapForks {
             let bytes = life.envelope(Body::Map(map.encode()));
             out.messages.extend(peers.iter().map(|&peer| (peer, bytes.clone())));
         }
-        Some(MapProposal::Abandon(Box::new((**loser).clone())))
+        Some(MapChange::Abandon(Box::new((**loser).clone())))
     }
 }

@@ -16,7 +16,7 @@ use super::message::Body;
 use super::proposals::{MapOutcome, ProposalWaiter};
 use crate::hand_over::{EndingTerm, HandOverOrder, HandOverReport};
 use crate::ids::NodeNo;
-use crate::map::{LOG_4_VERSION, Map, MapChange};
+use crate::map::{Map, MapChange};
 use crate::planner::PlannerView;
 
 /// The time between two orders.
@@ -75,7 +75,7 @@ impl HandOverLeader {
         view: &PlannerView,
     ) -> Option<(MapChange, ProposalWaiter)> {
         self.open = None;
-        let may_order = map.has_log() && map.version >= LOG_4_VERSION && self.unordered_until <= now;
+        let may_order = map.has_log() && self.unordered_until <= now;
         let Some(Ok(next)) = may_order.then(|| map.apply(&change.0)) else { return Some(change) };
         let (mut terms, mut heard_at) = (Vec::new(), BTreeMap::new());
         for ((shard, old), new) in (0..).zip(&map.placements).zip(&next.placements) {
@@ -169,7 +169,7 @@ mod tests {
     #[test]
     fn a_primary_without_room_is_waited_for_but_briefly() {
         for (reports_at, proposed_at) in [(Some(20), 20), (None, SHORT_PATIENCE_MS)] {
-            let mut map = Map { version: LOG_4_VERSION, ..three().with_log() };
+            let mut map = three().with_log();
             map.members.iter_mut().for_each(|member| member.about.storage = NodeStorage::UsedDisk);
             let (old, out) = (map.placements[0].primary, &mut ControlOutput::default());
             let transition = Transition::First { node: NodeNo(old.0 % 3 + 1) };

@@ -73,6 +73,8 @@ pub(super) struct Joining {
     taken: Option<(Millis, Millis, SocketAddr)>,
     /// Whether [`ClusterEvent::Refused`] was reported.
     refused: bool,
+    /// Whether it has read a map, in this life or a former one.
+    has_read_map: bool,
 }
 
 fn taken_by(at: SocketAddr) -> String {
@@ -104,6 +106,7 @@ impl Joining {
             rounds: 0,
             taken: None,
             refused: false,
+            has_read_map: knows_cluster,
         }
     }
 
@@ -126,6 +129,10 @@ impl Joining {
     /// In how many rounds this life has asked to be admitted.
     pub(super) fn rounds(&self) -> u32 {
         self.rounds
+    }
+
+    pub(super) fn has_read_map(&self) -> bool {
+        self.has_read_map
     }
 
     /// Whether this node is one of several instances that start together.
@@ -243,14 +250,14 @@ impl Joining {
         boot == life.about().boot && !life.is_member() && !self.refused
     }
 
-    /// A member invites the life `boot` to ask again with a ticket.
+    /// A member invites the life `boot` to ask again with a ticket, which is `None` if it must not be used yet.
     pub(super) fn on_ticket(
         &mut self,
         now: Now,
         life: &mut OwnLife,
         sender: &Sender,
         boot: u64,
-        ticket: Ticket,
+        ticket: Option<Ticket>,
         out: &mut ControlOutput,
     ) {
         if self.waits(life, boot) && !self.founding.as_ref().is_some_and(Founding::founds) {
@@ -258,7 +265,9 @@ impl Joining {
             self.heard_at = now.mono;
             self.founding.iter_mut().for_each(Founding::on_cluster);
             self.invited = Some((sender.peer, sender.boot));
-            life.send(sender.peer, Body::Join { candidate: life.about().clone(), ticket: Some(ticket) }, out);
+            if ticket.is_some() {
+                life.send(sender.peer, Body::Join { candidate: life.about().clone(), ticket }, out);
+            }
         }
     }
 
@@ -295,6 +304,7 @@ impl Joining {
 
     /// Decides whether this node takes a chosen map. A life that the map would never admit gets a later boot.
     pub(super) fn takes(&mut self, life: &mut OwnLife, map: &Map, out: &mut ControlOutput) -> bool {
+        self.has_read_map = true;
         if map.placements.len() != usize::from(life.shards()) {
             if !self.refused {
                 self.refuse(format!("the cluster has {} shards: start with --shards {0}", map.placements.len()), out);

@@ -23,7 +23,7 @@ use super::proposals::{MapOutcome, ProposalWaiter};
 use super::status::MemberStatus;
 use crate::health::{Hindrance, NetworkFindings};
 use crate::ids::{NodeNo, Now};
-use crate::map::{LOG_4_VERSION, Map, MapChange};
+use crate::map::{Map, MapChange};
 use crate::planner::{Planner, PlannerSettings, PlannerView};
 use crate::planted::{Bug, Planted};
 
@@ -358,7 +358,7 @@ impl Leading {
             leaving: stopping().filter(|_| !map.is_on_disk()).collect(),
             answering: stopping()
                 .map(|(no, _)| no)
-                .filter(|no| map.version >= LOG_4_VERSION && alive.contains(no) && !self.answered.contains(no))
+                .filter(|no| alive.contains(no) && !self.answered.contains(no))
                 .collect(),
             restarting: stopping().filter(|_| map.is_on_disk()).map(|(no, _)| no).collect(),
             quarantined: self.statuses().filter(|(_, status)| status.quarantined).map(|(no, _)| no).collect(),

@@ -33,14 +33,8 @@ impl MapSender {
     }
 
     /// The same for a former member whose program cannot read the map: [`Map::farewell`].
-    pub(super) fn send_farewell(
-        &mut self,
-        now: Now,
-        life: &OwnLife,
-        (to, highest): (SocketAddr, u16),
-        out: &mut ControlOutput,
-    ) {
-        self.send_as(now, life, to, |map| map.farewell(highest), out);
+    pub(super) fn send_farewell(&mut self, now: Now, life: &OwnLife, to: SocketAddr, out: &mut ControlOutput) {
+        self.send_as(now, life, to, Map::farewell, out);
     }
 
     fn send_as(
@@ -69,7 +63,7 @@ impl MapSender {
         // A member that the map of its epoch does not name is on another branch.
         let lacks_sender = |map: &Map| {
             let is_sender = |member: &Member| (member.about.id, member.about.boot) == (sender.id, sender.boot);
-            map.has_lineage() && sender.no != NodeNo(0) && !map.member(sender.no).is_some_and(is_sender)
+            map.has_log() && sender.no != NodeNo(0) && !map.member(sender.no).is_some_and(is_sender)
         };
         if sender.epoch == life.epoch() && life.map().is_some_and(|map| lacks_sender(map)) {
             self.send(now, life, sender.peer, out);

@@ -103,7 +103,7 @@ pub enum Body {
     ClockAsked { sent: u64 },
     /// The wall clock of the sender, in unix milliseconds.
     ClockTold { sent: u64, wall: u64 },
-    /// To the node that switches the cluster to the log, about the stage in the sender's map. Version 7.
+    /// To the node that switches the cluster to the log, about the stage in the sender's map.
     Switch(SwitchReport),
     /// Shards that need another primary; and whether the sender would rather not be one, because it is stopping or its
     /// clock is wrong. Only under the replicated log.
@@ -111,28 +111,27 @@ pub enum Body {
     /// Precedes each status while a replica of the sender is in a full sync, though the map calls it complete. Only
     /// under the replicated log.
     Syncing,
-    /// Bytes from one member's driver for another's. The control plane does not read them. Also sent at version 6,
-    /// where the sender must bear that an older program drops them.
+    /// Bytes from one member's driver for another's. The control plane does not read them.
     Call(Vec<u8>),
-    /// Asks for the receiver's health, as it is from now on. Version 8.
+    /// Asks for the receiver's health, as it is from now on.
     HealthAsked { round: u64 },
-    /// The answer to that round. Version 8.
+    /// The answer to that round.
     HealthTold { round: u64, report: Box<HealthReport> },
-    /// Asks for an echo of `sent`, and tells what the sender's probes show of each member. Version 9.
+    /// Asks for an echo of `sent`, and tells what the sender's probes show of each member.
     Probe { sent: u64, sightings: Vec<Sighting> },
-    /// The answer to a probe. Version 9.
+    /// The answer to a probe.
     Echo { sent: u64, pace: NodePace },
-    /// The members to which the sender has a lossy link. It goes with each probe while there are any. Version 10.
+    /// The members to which the sender has a lossy link. It goes with each probe while there are any.
     LossyLinks(Vec<NodeNo>),
-    /// From the leader to all members: some shards are about to get other primaries. Version 10.
+    /// From the leader to all members: some shards are about to get other primaries.
     HandOver(HandOverOrder),
-    /// The answer of a core that has such a primary. Version 10.
+    /// The answer of a core that has such a primary.
     HandedOver(HandOverReport),
-    /// From the leader to the life `boot`, which is stopping: the others need it no more. Version 10.
+    /// From the leader to the life `boot`, which is stopping: the others need it no more.
     Relieved { boot: u64 },
-    /// The answer of a node in memory, once its clients have no request under way. Version 10.
+    /// The answer of a node in memory, once its clients have no request under way.
     Answered,
-    /// To the primary of the first shard: what the primaries of a core hold of an era that is ending. Version 10.
+    /// To the primary of the first shard: what the primaries of a core hold of an era that is ending.
     EraReport(Box<EraReport>),
 }
 

@@ -90,8 +90,9 @@ use crate::founding::DoubtfulSeeds;
 use crate::hand_over::HandOverReport;
 use crate::health::{HealthReport, Hindrance, NetworkFindings, NodeFault, Sighting};
 use crate::ids::{NodeId, NodeNo, Now};
-use crate::map::{Candidate, CatalogLog, HIGHEST_VERSION, Map, MapChange, MapProposal};
+use crate::map::{Candidate, CatalogLog, HIGHEST_VERSION, Map, MapChange, OLDEST_VERSION};
 use crate::membership::{self, MemberView, Membership, MembershipOutput};
+use crate::migrations::{OLDER_CLUSTER, is_older_map, raise_vote};
 use crate::outbox::PrimaryDoubt;
 use crate::planted::{Bug, Planted};
 use crate::register::{ProposerOutput, RegisterMessage};
@@ -209,7 +210,7 @@ impl Control {
         self
     }
 
-    /// Sets the catalog of a cluster that this node founds, if its version allows one.
+    /// Sets the catalog of a cluster that this node founds with the log.
     #[doc(hidden)]
     pub fn with_first_catalog(mut self, catalog: Option<CatalogLog>) -> Control {
         self.versions.first_catalog = catalog;
@@ -249,7 +250,7 @@ impl Control {
         self.versions.age = Some((epoch, next_no));
     }
 
-    /// For tests: a cluster with the log that this node founds has this version, if one is given.
+    /// For tests: a cluster that this node founds has this version, if one is given.
     #[doc(hidden)]
     pub fn found_at(&mut self, version: Option<u16>) {
         self.versions.first_version = version;
@@ -306,7 +307,7 @@ impl Control {
         self.busy.hears(now.mono, member).unwrap_or_else(|| self.alive().contains(&member))
     }
 
-    /// What the probes of all members show. It is empty before cluster version 9.
+    /// What the probes of all members show.
     pub fn network(&self) -> &Arc<NetworkFindings> {
         self.probes.findings()
     }
@@ -450,14 +451,18 @@ impl Control {
                 return;
             }
         }
-        if let Some(why) = self.life.map().and_then(|map| map.check_program(highest).err()) {
+        if !self.life.is_member() && versions::shows_older_cluster(&self.life, &sender, highest, &body) {
+            return self.joining.on_refused(&self.life, self.life.about().boot, OLDER_CLUSTER.to_owned(), out);
+        }
+        if let Err(why) = versions::check_program(&self.life, highest) {
             return match body {
                 Body::Refused { .. } => {}
                 _ if sender.no == NodeNo(0) => {
                     self.life.send(sender.peer, Body::Refused { boot: sender.boot, why }, out)
                 }
+                _ if highest < OLDEST_VERSION => {}
                 // Its life ended before the upgrade. Once it knows that, it asks to join, and gets the reason.
-                _ => self.maps.send_farewell(now, &self.life, (sender.peer, highest), out),
+                _ => self.maps.send_farewell(now, &self.life, sender.peer, out),
             };
         }
         let is_namesake = self.life.map().is_some_and(|map| map.is_namesake(sender.no, sender.id, sender.boot));
@@ -466,7 +471,6 @@ impl Control {
             return self.maps.on_heard(now, &self.life, &sender, out);
         }
         self.versions.on_heard(now, &self.life, &sender, highest);
-        self.surveys.on_heard(&self.life, &sender, highest, out);
         if let Body::Hello(hello) = &body {
             return match admission::invites(&self.life) {
                 true => self.life.send_ticket(now, sender.peer, sender.boot, out),
@@ -484,10 +488,16 @@ impl Control {
             return;
         }
         match body {
-            Body::Register { from, message, .. } if !proposals::asks_voter(&message) => {
+            Body::Register { from, mut message, .. } if !proposals::asks_voter(&message) => {
+                // A voter may have missed the upgrade from an older version. A node that is no member cannot know that
+                // there was one.
+                if let (RegisterMessage::Promise { accepted, .. }, true) = (&mut message, self.life.is_member()) {
+                    raise_vote(accepted);
+                }
                 let work = self.proposals.on_answer(now, from, message);
                 self.follow(now, work, out);
             }
+            Body::Register { message: RegisterMessage::Accept { value, .. }, .. } if is_older_map(&value) => {}
             Body::Register { .. } if proposals::missed_takeover(&self.life, &sender) => {}
             Body::Register { to, from, message } => {
                 // A node that is not a member proposes its own admission.
@@ -514,8 +524,12 @@ impl Control {
                 let answer = self.admission.on_join(now, &self.life, self.contact.alive(), candidate, highest, ticket);
                 self.answer_joiner(now, joiner, answer, out);
             }
-            Body::JoinAgain { boot, ticket } => self.joining.on_ticket(now, &mut self.life, &sender, boot, ticket, out),
-            Body::Refused { why, .. } if admission::lacks_numbers(&self.life, highest, &why) => {}
+            Body::JoinAgain { boot, ticket } => {
+                // An older program would also admit this node to a cluster whose map it cannot read. So the map comes
+                // first: the end of this function asks for it.
+                let ticket = (highest >= HIGHEST_VERSION || self.joining.has_read_map()).then_some(ticket);
+                self.joining.on_ticket(now, &mut self.life, &sender, boot, ticket, out);
+            }
             Body::Refused { boot, why } => return self.joining.on_refused(&self.life, boot, why, out),
             Body::Taken { boot, at } => return self.joining.on_taken(now, &self.life, boot, at, out),
             Body::Hello(_) => {}
@@ -561,8 +575,7 @@ impl Control {
         self.maps.on_heard(now, &self.life, &sender, out);
     }
 
-    /// Sends bytes to a member, which may be this one: see [`ControlOutput::calls`]. They may be lost, and always are
-    /// if its program speaks only cluster version 6.
+    /// Sends bytes to a member, which may be this one: see [`ControlOutput::calls`]. They may be lost.
     pub fn call(&self, to: NodeNo, bytes: Vec<u8>, out: &mut ControlOutput) {
         calls::send(&self.life, to, bytes, out);
     }
@@ -581,7 +594,7 @@ impl Control {
     }
 
     /// Requests a change of the map for an operator. The result comes in [`ControlOutput::proposed`].
-    pub fn propose(&mut self, now: Now, token: u64, change: impl Into<MapProposal>, out: &mut ControlOutput) {
+    pub fn propose(&mut self, now: Now, token: u64, change: MapChange, out: &mut ControlOutput) {
         self.ask(now, change, ProposalWaiter::Operator(token), out);
     }
 
@@ -827,7 +840,7 @@ impl Control {
     fn fail_over(&mut self, now: Now, out: &mut ControlOutput) {
         let may_propose = || !self.proposals.excludes_failover() && !self.contact.is_isolated(&self.life);
         let Some((change, deposed)) = self.failover.on_deadline(now, &self.life, may_propose) else { return };
-        if self.proposals.enqueue(now, change.into(), ProposalWaiter::Failover(deposed), out) {
+        if self.proposals.enqueue(now, change, ProposalWaiter::Failover(deposed), out) {
             let work = self.proposals.make_way(now);
             self.follow(now, work, out);
             self.next_proposal(now, out);
@@ -845,7 +858,7 @@ impl Control {
     fn raise_databases(&mut self, now: Now, out: &mut ControlOutput) {
         let is_lacking = |count: &u8| self.life.map_as_member().is_some_and(|map| map.lacks_databases(*count));
         if let Some(count) = self.versions.databases.filter(is_lacking).filter(|_| !self.proposals.is_busy()) {
-            self.ask(now, MapProposal::Databases(count), ProposalWaiter::Nobody, out);
+            self.ask(now, MapChange::Databases(count), ProposalWaiter::Nobody, out);
         }
     }
 
@@ -878,12 +891,12 @@ impl Control {
         }
     }
 
-    fn ask(&mut self, now: Now, change: impl Into<MapProposal>, waiter: ProposalWaiter, out: &mut ControlOutput) {
+    fn ask(&mut self, now: Now, change: MapChange, waiter: ProposalWaiter, out: &mut ControlOutput) {
         let has_run_out = self.planted.has(Bug::NumbersRunOut) && self.map().is_some_and(|map| map.reuses_numbers());
         if has_run_out && matches!(waiter, ProposalWaiter::Joiner(..) | ProposalWaiter::Nobody) {
             return;
         }
-        if self.proposals.enqueue(now, change.into(), waiter, out) {
+        if self.proposals.enqueue(now, change, waiter, out) {
             self.next_proposal(now, out);
         }
     }
@@ -1000,7 +1013,6 @@ impl Control {
         self.admission.on_map(&map);
         self.leading.on_map(&map);
         self.status.on_map(&map);
-        self.surveys.on_map(&map);
         self.busy.on_map(now.mono, &self.life);
         self.probes.on_map(now, &self.life);
         self.switching.on_map(now, &map, self.life.me());

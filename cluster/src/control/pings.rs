@@ -1,4 +1,4 @@
-//! The datagrams by which a member counts the packets that a link loses. They need cluster version 10.
+//! The datagrams by which a member counts the packets that a link loses.
 //!
 //! ```text
 //!   "GP" | cluster: u64 | sender: u16 | round: u64 | number: u8 | is an answer: u8        big endian

@@ -30,7 +30,7 @@ use super::message::{Body, NodePace, Sender};
 use super::pings::LinkPing;
 use crate::health::{NetworkFindings, NetworkJudge, ProbedLink, Sighting};
 use crate::ids::{NodeNo, Now};
-use crate::map::{LOG_3_VERSION, LOG_4_VERSION, Map};
+use crate::map::Map;
 use crate::planted::{Bug, Planted};
 
 /// The mean time between two rounds, and by how much it varies. Rounds in step with a limit of CPU time would always
@@ -284,7 +284,7 @@ impl MemberProbes {
         if is_due {
             let jitter = xxh3_64_with_seed(&now.mono.to_le_bytes(), life.me().0.into()) % (2 * JITTER_MS);
             self.round_at = map.map(|_| now.mono + ROUND_MS - JITTER_MS + jitter);
-            if let Some(map) = map.filter(|map| map.version >= LOG_4_VERSION) {
+            if let Some(map) = map {
                 self.measure_losses(now, life, map, out);
             }
             for member in others() {
@@ -316,7 +316,7 @@ impl MemberProbes {
         let told = self.members.iter().filter(|(_, member)| member.lossy_ends.1 + LOSSY_MS > now.mono);
         let told = told.flat_map(|(&by, member)| member.lossy_ends.0.iter().map(move |&end| (by, end)));
         let lossy = told.chain(self.lossy_ends(now).map(|end| (me, end)));
-        let lossy = lossy.filter(|(by, end)| by != end && alive.contains(end) && map.version >= LOG_4_VERSION);
+        let lossy = lossy.filter(|(by, end)| by != end && alive.contains(end));
         let lossy = lossy.map(|(by, end)| (by.min(end), by.max(end))).collect();
         let answers = |node| node == me || self.members.get(&node).is_some_and(|member| member.unanswered < SILENT);
         let round_trip = |(&node, member): (&NodeNo, &ProbedMember)| {
@@ -333,5 +333,5 @@ impl MemberProbes {
 /// The map of a member whose cluster has probes, and other members.
 fn probed_map(life: &OwnLife) -> Option<&Map> {
     let map = life.map_as_member()?;
-    (map.has_log() && map.version >= LOG_3_VERSION && map.present().count() > 1).then_some(map)
+    (map.has_log() && map.present().count() > 1).then_some(map)
 }

@@ -15,7 +15,7 @@ use super::events::{ControlOutput, Disk};
 use super::life::OwnLife;
 use super::message::{Body, Sender};
 use crate::ids::{NodeId, NodeNo, Now};
-use crate::map::{EraStage, Map, MapProposal, MapRefusal, TAKEOVER_EPOCHS};
+use crate::map::{EraStage, Map, MapChange, MapRefusal, TAKEOVER_EPOCHS};
 use crate::planted::{Bug, Planted};
 use crate::register::{
     self, Acceptor, AcceptorState, ProposalOutcome, Proposer, ProposerOutput, RegisterHead, RegisterMessage, Rules,
@@ -44,7 +44,7 @@ struct MapRules {
 }
 
 impl Rules for MapRules {
-    type Change = MapProposal;
+    type Change = MapChange;
     type Refusal = MapRefusal;
 
     fn head(&self, value: &[u8]) -> Option<RegisterHead> {
@@ -53,7 +53,7 @@ impl Rules for MapRules {
         Some(RegisterHead { epoch: map.epoch, config })
     }
 
-    fn apply(&self, current: &[u8], change: &MapProposal) -> Result<Vec<u8>, MapRefusal> {
+    fn apply(&self, current: &[u8], change: &MapChange) -> Result<Vec<u8>, MapRefusal> {
         let map = Map::decode(current).map_err(MapRefusal::Invalid)?;
         let mut next = map.after(change)?;
         if self.planted.has(Bug::TermsRepeat) {
@@ -68,8 +68,8 @@ impl Rules for MapRules {
         Ok(next.encode())
     }
 
-    fn may_leap(&self, change: &MapProposal) -> bool {
-        matches!(change, MapProposal::Abandon(_))
+    fn may_leap(&self, change: &MapChange) -> bool {
+        matches!(change, MapChange::Abandon(_))
     }
 
     fn is_superseded(&self, value: &[u8], chosen: &[u8]) -> bool {
@@ -110,7 +110,7 @@ pub(super) enum ProposalWaiter {
 /// A change of the map that waits to be proposed.
 #[derive(Debug)]
 struct PendingChange {
-    change: MapProposal,
+    change: MapChange,
     waiter: ProposalWaiter,
     /// When the request expires. It may become wrong with time: a node that waited to be admitted may be gone, and
     /// another one may have its address.
@@ -208,7 +208,7 @@ impl Proposals {
     pub(super) fn enqueue(
         &mut self,
         now: Now,
-        change: MapProposal,
+        change: MapChange,
         waiter: ProposalWaiter,
         out: &mut ControlOutput,
     ) -> bool {

@@ -1,11 +1,11 @@
 //! Makes the first choice about [the sequence](crate::era), in a cluster where nobody has made one.
 //!
 //! A founder chooses, unless its quorums or its replication mode allow no era. Such a cluster stays without a choice,
-//! and so does one that an earlier release has founded without the sequence. In such a cluster
+//! and so does one that was upgraded without the sequence. In such a cluster
 //!
 //! - a member whose setting is `off` says so at once;
 //! - otherwise the leader turns the sequence on, when the cluster suits it and all members have been there for a while.
-//!   A member that runs an earlier release cannot say `off`, so the leader waits until there is none.
+//!   A member whose program speaks only version 10 cannot say `off`, so the leader waits until there is none.
 //!
 //! Not here: later choices, which only an operator makes; how the map remembers a choice (`map/sequence.rs`).
 
@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 use gridkv_engine::Millis;
 
 use crate::ids::NodeNo;
-use crate::map::{LOG_5_VERSION, Map, MapProposal};
+use crate::map::{HIGHEST_VERSION, Map, MapChange};
 
 /// How long the members have to say `off`. Each looks once a second.
 const VETO_MS: Millis = 3000;
@@ -37,7 +37,7 @@ impl SequenceChoice {
 
     /// The program of this life speaks versions up to `highest`.
     pub(super) fn on_heard(&mut self, map: &Map, life: NodeNo, highest: u16) {
-        if map.awaits_sequence_choice() && highest >= LOG_5_VERSION && self.able_to_refuse.insert(life) {
+        if map.awaits_sequence_choice() && highest >= HIGHEST_VERSION && self.able_to_refuse.insert(life) {
             self.able_to_refuse.retain(|known| map.present().any(|member| member.no == *known));
         }
     }
@@ -54,18 +54,18 @@ impl SequenceChoice {
         map: &Map,
         alive: &BTreeSet<NodeNo>,
         is_leader: bool,
-    ) -> Option<MapProposal> {
+    ) -> Option<MapChange> {
         let suited_since = self.suits_since.take();
         if !map.awaits_sequence_choice() {
             return None;
         } else if self.setting == Some(false) {
-            return Some(MapProposal::FirstSequence(false));
+            return Some(MapChange::FirstSequence(false));
         }
         let could_refuse =
-            |no| alive.contains(&no) && (map.version >= LOG_5_VERSION || self.able_to_refuse.contains(&no));
+            |no| alive.contains(&no) && (map.version >= HIGHEST_VERSION || self.able_to_refuse.contains(&no));
         let suits = map.obstacle_to_eras().is_none() && map.present().all(|member| could_refuse(member.no));
         self.suits_since = suits.then(|| suited_since.unwrap_or(now));
-        (is_leader && now >= self.suits_since? + VETO_MS).then_some(MapProposal::FirstSequence(true))
+        (is_leader && now >= self.suits_since? + VETO_MS).then_some(MapChange::FirstSequence(true))
     }
 }
 
@@ -73,36 +73,36 @@ impl SequenceChoice {
 mod tests {
     use super::*;
     use crate::map::testing::three;
-    use crate::map::{HIGHEST_VERSION, LOG_3_VERSION, LOG_4_VERSION, MapRefusal};
+    use crate::map::{MapRefusal, OLDEST_VERSION};
     use crate::quorum::Quorums;
 
-    fn upgraded() -> Map {
-        Map { version: HIGHEST_VERSION, ..three().with_log() }
+    fn logged() -> Map {
+        three().with_log()
     }
 
     /// The second in which a node first proposes a choice, and that choice.
-    fn first_choice(setting: Option<bool>, map: &Map, alive: u16, is_leader: bool) -> Option<(u64, MapProposal)> {
+    fn first_choice(setting: Option<bool>, map: &Map, alive: u16, is_leader: bool) -> Option<(u64, MapChange)> {
         let (mut choice, alive) = (SequenceChoice::new(setting), (1..=alive).map(NodeNo).collect());
         (0..10).find_map(|second| Some((second, choice.on_tick(1000 * second, map, &alive, is_leader)?)))
     }
 
     #[test]
     fn the_leader_turns_the_sequence_on_after_the_members_had_time_to_refuse() {
-        let [on, off] = [true, false].map(MapProposal::FirstSequence);
-        assert_eq!(first_choice(None, &upgraded(), 3, true), Some((3, on.clone())));
-        assert_eq!(first_choice(Some(true), &upgraded(), 3, true), Some((3, on)));
-        assert_eq!(first_choice(Some(false), &upgraded(), 3, false), Some((0, off)));
-        assert_eq!(first_choice(None, &upgraded(), 3, false), None);
-        assert_eq!(first_choice(None, &upgraded(), 2, true), None, "the missing member may refuse");
+        let [on, off] = [true, false].map(MapChange::FirstSequence);
+        assert_eq!(first_choice(None, &logged(), 3, true), Some((3, on.clone())));
+        assert_eq!(first_choice(Some(true), &logged(), 3, true), Some((3, on)));
+        assert_eq!(first_choice(Some(false), &logged(), 3, false), Some((0, off)));
+        assert_eq!(first_choice(None, &logged(), 3, false), None);
+        assert_eq!(first_choice(None, &logged(), 2, true), None, "the missing member may refuse");
     }
 
     #[test]
-    fn the_leader_waits_until_no_member_runs_an_earlier_release() {
-        let (map, all) = (Map { version: LOG_4_VERSION, ..upgraded() }, BTreeSet::from([1, 2, 3].map(NodeNo)));
+    fn the_leader_waits_until_no_member_runs_an_older_program() {
+        let (map, all) = (Map { version: OLDEST_VERSION, ..logged() }, BTreeSet::from([1, 2, 3].map(NodeNo)));
         let mut choice = SequenceChoice::new(None);
         [1, 2].into_iter().for_each(|life| choice.on_heard(&map, NodeNo(life), HIGHEST_VERSION));
         for (highest, from, proposal) in
-            [(LOG_4_VERSION, 0, None), (HIGHEST_VERSION, 10, Some(MapProposal::FirstSequence(true)))]
+            [(OLDEST_VERSION, 0, None), (HIGHEST_VERSION, 10, Some(MapChange::FirstSequence(true)))]
         {
             choice.on_heard(&map, NodeNo(3), highest);
             assert_eq!((from..from + 10).find_map(|second| choice.on_tick(1000 * second, &map, &all, true)), proposal);
@@ -111,21 +111,21 @@ mod tests {
 
     #[test]
     fn a_cluster_that_does_not_suit_the_sequence_stays_without_a_choice() {
-        let hasty = Map { quorums: Quorums { n: 3, w: 1, r: 1 }, ..upgraded() };
+        let hasty = Map { quorums: Quorums { n: 3, w: 1, r: 1 }, ..logged() };
         assert_eq!(SequenceChoice::new(None).of_founder(&hasty), None);
-        for map in [hasty, Map { version: LOG_3_VERSION, ..upgraded() }, Map { version: HIGHEST_VERSION, ..three() }] {
+        for map in [hasty, three()] {
             assert_eq!(first_choice(None, &map, 3, true), None);
         }
     }
 
     #[test]
     fn no_first_choice_replaces_an_earlier_one() {
-        let [on, off] = [true, false].map(MapProposal::Sequence);
-        for earlier in [vec![on.clone()], vec![off.clone()], vec![on, off], vec![MapProposal::FirstSequence(false)]] {
-            let map = earlier.iter().fold(upgraded(), |map, choice| map.after(choice).unwrap());
+        let [on, off] = [true, false].map(MapChange::Sequence);
+        for earlier in [vec![on.clone()], vec![off.clone()], vec![on, off], vec![MapChange::FirstSequence(false)]] {
+            let map = earlier.iter().fold(logged(), |map, choice| map.after(choice).unwrap());
             for is_wanted in [true, false] {
                 assert_eq!(first_choice(Some(is_wanted), &map, 3, true), None, "{earlier:?}");
-                assert_eq!(map.after(&MapProposal::FirstSequence(is_wanted)), Err(MapRefusal::Stale));
+                assert_eq!(map.after(&MapChange::FirstSequence(is_wanted)), Err(MapRefusal::Stale));
             }
         }
     }

@@ -20,7 +20,7 @@ pub struct NewCluster {
     pub shards: u16,
     /// Number of copies, and quorums.
     pub quorums: Quorums,
-    /// The mode. With an older program among the founders, the cluster is leaderless in any case.
+    /// The mode.
     pub replication: ReplicationMode,
 }
 

@@ -13,7 +13,7 @@ use super::events::{ClusterEvent, ControlOutput};
 use super::life::OwnLife;
 use super::message::Body;
 use super::proposals::MapOutcome;
-use crate::map::{LOG_4_VERSION, Map};
+use crate::map::Map;
 
 /// How long a node on disk waits to be relieved. A hand-over takes milliseconds, unless a node has failed.
 const RELIEF_MS: Millis = 5000;
@@ -49,7 +49,7 @@ impl Departure {
         }
         if life.about().storage.lasts() {
             let shares = |map: &Map| map.placements.iter().any(|p| p.names(life.me()) && p.replicas.len() > 1);
-            if life.map_as_member().is_some_and(|map| map.has_log() && map.version >= LOG_4_VERSION && shares(map)) {
+            if life.map_as_member().is_some_and(|map| map.has_log() && shares(map)) {
                 (self.leaving, self.relief_until) = (Some(true), Some(now + RELIEF_MS));
                 return true;
             }

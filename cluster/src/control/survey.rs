@@ -8,8 +8,6 @@
 //!
 //! An answer serves its round and all earlier ones, so each report is younger than the question that it answers. A
 //! survey ends when all have answered, or after [`ANSWER_MS`]. Nothing is sent while nobody asks.
-//!
-//! An older program is asked for its clock instead, and any message of it counts as an empty report.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -21,7 +19,7 @@ use super::life::OwnLife;
 use super::message::{Body, Sender};
 use crate::health::{HealthReport, HealthSurvey};
 use crate::ids::{NodeNo, Now};
-use crate::map::{LOG_2_VERSION, Map};
+use crate::map::Map;
 use crate::planted::{Bug, Planted};
 
 /// How long a member has for its answer: as long as a primary may be silent.
@@ -48,8 +46,6 @@ pub(super) struct Surveys {
     /// The last round whose questions have left, and when that was.
     round: u64,
     asked_at: Millis,
-    /// The members whose programs are known to answer.
-    answering: BTreeSet<NodeNo>,
     planted: Planted,
 }
 
@@ -73,19 +69,6 @@ impl Surveys {
             members.iter().copied().filter(|no| partner(life, *no).is_some() && asks(no)).collect();
         self.open.back_mut().expect("it was added").result.silent.extend(asked);
         round
-    }
-
-    pub(super) fn on_map(&mut self, map: &Map) {
-        self.answering.retain(|no| map.present().any(|member| member.no == *no));
-    }
-
-    /// Notes a message of a program that speaks versions up to `highest`.
-    pub(super) fn on_heard(&mut self, life: &OwnLife, sender: &Sender, highest: u16, out: &mut ControlOutput) {
-        if highest < LOG_2_VERSION {
-            self.on_report(life, sender, self.round, &HealthReport::default(), out);
-        } else if !self.answering.contains(&sender.no) && is_member(life, sender) {
-            self.answering.insert(sender.no);
-        }
     }
 
     pub(super) fn on_report(
@@ -126,13 +109,8 @@ impl Surveys {
         self.asked_at = now.mono;
         self.finish(now.mono, out);
         let awaited: BTreeSet<NodeNo> = self.open.iter().flat_map(|survey| &survey.result.silent).copied().collect();
-        let all_answer = life.map().is_some_and(|map| map.version >= LOG_2_VERSION);
         for member in awaited.into_iter().filter_map(|no| partner(life, no)) {
-            let question = match all_answer || member.no == life.me() || self.answering.contains(&member.no) {
-                true => Body::HealthAsked { round: self.round },
-                false => Body::ClockAsked { sent: now.mono },
-            };
-            life.send(member.about.peer, question, out);
+            life.send(member.about.peer, Body::HealthAsked { round: self.round }, out);
         }
     }
 

@@ -21,7 +21,7 @@ use super::events::ControlOutput;
 use super::life::OwnLife;
 use super::message::{Body, Sender, SwitchReport};
 use crate::ids::{NodeNo, Now};
-use crate::map::{Map, MapProposal, ReplicationMode, SwitchStage, SwitchStep};
+use crate::map::{Map, MapChange, ReplicationMode, SwitchStage, SwitchStep};
 
 /// How long requests may wait before the switch is cancelled.
 const PAUSE_MS: Millis = 1000;
@@ -158,7 +158,7 @@ impl Switching {
         alive: &BTreeSet<NodeNo>,
         trouble: Option<SwitchReport>,
         out: &mut ControlOutput,
-    ) -> Option<MapProposal> {
+    ) -> Option<MapChange> {
         self.look_at.take_if(|at| *at <= now.mono)?;
         let map = life.map_as_member()?;
         let stage = map.switch.stage?;
@@ -179,7 +179,7 @@ impl Switching {
             self.is_abandoned(now, life, map, alive).then_some(SwitchStep::Cancel)
         };
         self.look_at = Some(if step.is_some() { now.mono + AGAIN_MS } else { self.report_at });
-        step.map(|step| MapProposal::Switch { epoch: map.epoch, step })
+        step.map(|step| MapChange::Switch { epoch: map.epoch, step })
     }
 
     /// The addresses of the members whose first report in this stage is late. They may lack its map.

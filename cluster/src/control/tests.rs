@@ -64,8 +64,10 @@ struct World {
     datagrams_only: bool,
     /// Nodes whose disks have failed, so that they do not vote.
     mute: BTreeSet<SocketAddr>,
-    /// Nodes whose links announce a program of version 6.
+    /// Nodes whose links announce a program of the oldest version.
     old: BTreeSet<SocketAddr>,
+    /// The version at which a cluster is founded.
+    first_version: Option<u16>,
     /// The results of operators' orders.
     results: Vec<Result<(), String>>,
     /// The results of surveys, and the nodes whose drivers owe a report.
@@ -110,7 +112,9 @@ impl World {
         let seed = about.id.0 as u64 * 1000 + about.boot;
         let settings = settings(start, about.clone());
         let remembered = self.disks.entry(about.id).or_default().clone();
-        self.nodes.insert(about.peer, Control::new(settings, remembered, seed));
+        let mut control = Control::new(settings, remembered, seed);
+        control.found_at(self.first_version);
+        self.nodes.insert(about.peer, control);
     }
 
     fn kill(&mut self, n: u16) {
@@ -198,7 +202,12 @@ impl World {
                     What::Datagram(from, bytes) => control.on_datagram(now, from, &bytes, &mut out),
                     What::Message(bytes) => {
                         let is_old = Envelope::decode(&bytes).is_ok_and(|sent| self.old.contains(&sent.sender.peer));
-                        control.on_peer_message(now, if is_old { 6 } else { HIGHEST_VERSION }, &bytes, &mut out);
+                        control.on_peer_message(
+                            now,
+                            if is_old { OLDEST_VERSION } else { HIGHEST_VERSION },
+                            &bytes,
+                            &mut out,
+                        );
                     }
                 }
                 self.act(to, out);
@@ -374,7 +383,7 @@ fn a_later_life_that_only_gossip_knows_ends_a_node_unless_it_had_the_same_addres
 
 #[test]
 fn an_upgrade_needs_an_answer_with_the_new_version_from_every_member() {
-    let mut world = World::default();
+    let mut world = World { first_version: Some(OLDEST_VERSION), ..World::default() };
     world.old.insert(candidate(3, 0).peer);
     world.three();
     let refusal = world.upgrade().unwrap_err();
@@ -382,7 +391,7 @@ fn an_upgrade_needs_an_answer_with_the_new_version_from_every_member() {
     world.old.clear();
     world.kill(3);
     let refusal = world.upgrade().unwrap_err();
-    assert!(refusal.contains("no answer from member 3") && world.has_version(6), "{refusal}");
+    assert!(refusal.contains("no answer from member 3") && world.has_version(OLDEST_VERSION), "{refusal}");
     world.start(3, 2, seeds());
     assert!(world.run_until(30_000, |world| world.at_rest(3, 3)));
     let begun = world.now;
@@ -395,7 +404,7 @@ fn an_upgrade_needs_an_answer_with_the_new_version_from_every_member() {
 fn an_old_program_that_joins_during_an_upgrade_is_refused_or_stops_it() {
     let mut upgraded = BTreeSet::new();
     for lead_ms in [0, 2, 4, 8, 16, 32, 64, 128, 2000] {
-        let mut world = World::default();
+        let mut world = World { first_version: Some(OLDEST_VERSION), ..World::default() };
         world.three();
         let at = candidate(4, 0).peer;
         world.old.insert(at);
@@ -420,7 +429,7 @@ fn an_old_program_that_joins_during_an_upgrade_is_refused_or_stops_it() {
 
 #[test]
 fn an_old_program_that_returns_to_an_upgraded_cluster_is_refused_at_its_first_message() {
-    let mut world = World::default();
+    let mut world = World { first_version: Some(OLDEST_VERSION), ..World::default() };
     world.three();
     assert_eq!(world.upgrade(), Ok(()));
     world.old.insert(candidate(3, 0).peer);
@@ -433,38 +442,61 @@ fn an_old_program_that_returns_to_an_upgraded_cluster_is_refused_at_its_first_me
 
 #[test]
 fn a_former_member_with_an_old_program_gets_a_map_that_it_can_read_and_that_no_member_takes_from_it() {
-    let mut world = World::default();
+    let mut world = World { first_version: Some(OLDEST_VERSION), ..World::default() };
     world.three();
     world.run_until(5000, |_| false);
     let [first, lagging, old] = [1, 2, 3].map(|n| candidate(n, 0).peer);
     let (now, before) = (world.clock(), world.nodes[&first].map().unwrap().clone());
-    let without = before.apply(&MapChange::Lose(NodeNo(3))).unwrap();
+    let upgraded = Map { version: HIGHEST_VERSION, ..before.apply(&MapChange::Lose(NodeNo(3))).unwrap() };
     let mut deliver = |from: SocketAddr, highest, body, to: SocketAddr| {
         let (bytes, mut out) = (world.nodes[&from].life.envelope(body), ControlOutput::default());
         world.nodes.get_mut(&to).unwrap().on_peer_message(now, highest, &bytes, &mut out);
         out
     };
-    assert!(deliver(lagging, 7, Body::Map(without.with_log().encode()), first).adopt.is_some());
-    let answers = deliver(old, 6, Body::ClockAsked { sent: 1 }, first).messages;
+    assert!(deliver(lagging, HIGHEST_VERSION, Body::Map(upgraded.encode()), first).adopt.is_some());
+    let answers = deliver(old, OLDEST_VERSION, Body::ClockAsked { sent: 1 }, first).messages;
     let Body::Map(farewell) = Envelope::decode(&answers[0].1).unwrap().body else { panic!("no map") };
-    assert_eq!((answers.len(), Map::version_of(&farewell)), (1, 6));
+    assert_eq!((answers.len(), Map::version_of(&farewell)), (1, Some(OLDEST_VERSION)));
     assert!(deliver(first, HIGHEST_VERSION, Body::Map(farewell.clone()), old).events.contains(&ClusterEvent::Expelled));
-    assert!(deliver(old, 6, Body::Map(farewell), lagging).adopt.is_none(), "it would lack the primaries");
+    assert!(deliver(old, OLDEST_VERSION, Body::Map(farewell), lagging).adopt.is_none(), "it is no chosen map");
 }
 
 #[test]
-fn a_cluster_is_founded_with_the_log_unless_an_old_program_takes_part() {
+fn a_cluster_is_founded_at_the_highest_version_that_all_founders_speak() {
     use crate::map::ReplicationMode::{Leaderless, Log};
-    for (has_old, expected) in [(false, (HIGHEST_VERSION, Log)), (true, (6, Leaderless))] {
+    for (has_old, expected) in [(false, (HIGHEST_VERSION, Leaderless)), (true, (OLDEST_VERSION, Log))] {
         let mut world = World::default();
         world.old.extend(has_old.then_some(candidate(3, 0).peer));
         for n in 1..=3 {
-            let new = NewCluster { cluster: n.into(), seed: 5, shards: 32, quorums: QUORUMS, replication: Log };
+            let new = NewCluster { cluster: n.into(), seed: 5, shards: 32, quorums: QUORUMS, replication: expected.1 };
             world.start(n, 1, Start::Agree { seeds: vec![candidate(1, 0).peer], expect: 3, new });
         }
         assert!(world.run_until(30_000, |world| world.nodes.values().all(|control| control.me() != NodeNo(0))));
         let map = world.nodes[&candidate(1, 0).peer].map().unwrap();
         assert_eq!((map.version, map.replication), expected);
+    }
+}
+
+/// The program of the seed speaks the oldest version, or only an older one. Its greeting does not show the map's.
+#[test]
+fn a_node_asks_an_older_program_for_admission_only_after_a_map_that_it_can_read() {
+    let mut world = World { first_version: Some(OLDEST_VERSION), ..World::default() };
+    world.three();
+    let (now, seed) = (world.clock(), &world.nodes[&candidate(1, 0).peer].life);
+    let invitation = seed.envelope(Body::JoinAgain { boot: 1, ticket: message::Ticket { boot: 1, at: 1 } });
+    let older = OLDEST_VERSION - 1;
+    for (highest, version) in [(OLDEST_VERSION, OLDEST_VERSION), (OLDEST_VERSION, older), (older, older)] {
+        let mut joiner = Control::new(settings(seeds(), candidate(4, 1)), Remembered::default(), 5);
+        let map = seed.envelope(Body::Map(Map { version, ..Map::clone(seed.map().unwrap()) }.encode()));
+        let outputs = [&invitation, &map, &invitation].map(|bytes| {
+            let mut out = ControlOutput::default();
+            joiner.on_peer_message(now, highest, bytes, &mut out);
+            out
+        });
+        let is_join = |(_, bytes): &(_, Vec<u8>)| matches!(Envelope::decode(bytes).unwrap().body, Body::Join { .. });
+        assert_eq!(outputs.each_ref().map(|out| out.messages.iter().any(is_join)), [false, false, version > older]);
+        let refusal = ClusterEvent::Refused(OLDER_CLUSTER.to_owned());
+        assert_eq!(outputs.iter().any(|out| out.events.contains(&refusal)), version == older);
     }
 }
 

@@ -4,7 +4,8 @@
 //! message. So one message of a life, of any kind, proves what that life speaks.
 //!
 //! - A cluster is founded at the highest version that all instances speak which have taken part.
-//! - An upgrade asks every member anew, with a message that all programs answer, and is proposed when all have.
+//! - An upgrade asks every member anew, and is proposed when all have answered.
+//! - A node gives up if the cluster that should admit it runs at a version below this program's oldest.
 //!
 //! Not here: the rules that the register enforces (`map/version.rs`).
 
@@ -19,10 +20,8 @@ use super::message::{Body, Sender};
 use super::sequence_choice::SequenceChoice;
 use super::settings::NewCluster;
 use crate::ids::{NodeNo, Now};
-use crate::map::{
-    CatalogLog, HIGHEST_VERSION, LOG_2_VERSION, LOG_4_VERSION, LOG_VERSION, MAX_MEMBERS, Map, MapProposal, Member,
-    ReplicationMode,
-};
+use crate::map::{CatalogLog, HIGHEST_VERSION, MAX_MEMBERS, Map, MapChange, Member, OLDEST_VERSION, ReplicationMode};
+use crate::migrations::is_older_map;
 
 /// How long an upgrade waits for the answers of the members.
 const ANSWER_MS: Millis = 3000;
@@ -41,7 +40,7 @@ struct UpgradeRound {
     answers: BTreeMap<NodeNo, u16>,
 }
 
-/// See the file's head.
+/// What this node knows of the programs of others, and what it wants of a cluster that it founds.
 #[derive(Debug, Default)]
 pub(super) struct PeerVersions {
     /// The instances without a cluster whose programs are older than this one, and the highest version of each.
@@ -85,19 +84,15 @@ impl PeerVersions {
     pub(super) fn first_map(&self, life: &OwnLife, new: NewCluster) -> Map {
         let mut map = Map::create(new.cluster, new.seed, new.shards, new.quorums, life.about().clone());
         (map.epoch, map.next_no) = self.age.unwrap_or((map.epoch, map.next_no));
-        let version = self.old_instances.values().copied().chain(self.first_version).min().unwrap_or(HIGHEST_VERSION);
-        match new.replication {
-            ReplicationMode::Log if version >= LOG_VERSION => {
-                let catalog = self.first_catalog.clone().filter(|_| version >= LOG_2_VERSION);
-                let choice = self.sequence.as_ref().filter(|_| version >= LOG_4_VERSION);
-                if let Some(is_wanted) = choice.and_then(|choice| choice.of_founder(&map)) {
-                    map.choose_sequence(is_wanted);
-                }
-                map.databases = self.databases.filter(|_| version >= LOG_4_VERSION).unwrap_or(map.databases);
-                Map { version, catalog, ..map.with_log() }
-            }
-            _ => map,
+        map.version = self.old_instances.values().copied().chain(self.first_version).min().unwrap_or(HIGHEST_VERSION);
+        map.databases = self.databases.unwrap_or(map.databases);
+        if new.replication == ReplicationMode::Leaderless {
+            return map;
         }
+        if let Some(is_wanted) = self.sequence.as_ref().and_then(|choice| choice.of_founder(&map)) {
+            map.choose_sequence(is_wanted);
+        }
+        Map { catalog: self.first_catalog.clone(), ..map.with_log() }
     }
 
     /// Begins an operator's upgrade.
@@ -120,7 +115,7 @@ impl PeerVersions {
         now: Now,
         life: &OwnLife,
         out: &mut ControlOutput,
-    ) -> Option<(u64, MapProposal)> {
+    ) -> Option<(u64, MapChange)> {
         let mut round = self.upgrade.take_if(|round| round.ask_at <= now.mono)?;
         let result = match life.map_as_member() {
             None => Err("this node is not a member of its cluster: ask another one".into()),
@@ -137,7 +132,7 @@ impl PeerVersions {
                     Some(why) => Err(why),
                     None => {
                         let confirmed = map.speakers().map(|member| member.no).collect();
-                        return Some((round.token, MapProposal::Upgrade { confirmed }));
+                        return Some((round.token, MapChange::Upgrade { confirmed }));
                     }
                 }
             }
@@ -145,6 +140,22 @@ impl PeerVersions {
         out.proposed.push((round.token, result));
         None
     }
+}
+
+/// Whether a message shows that the cluster which should admit this node runs at a version that it does not speak. A
+/// sender with an older map than this node's proves nothing: the cluster may have gone on without it.
+pub(super) fn shows_older_cluster(life: &OwnLife, sender: &Sender, highest: u16, body: &Body) -> bool {
+    let is_asked = sender.cluster == life.cluster() || matches!(body, Body::JoinAgain { .. });
+    let is_older = highest < OLDEST_VERSION || matches!(body, Body::Map(bytes) if is_older_map(bytes));
+    is_older && is_asked && sender.no != NodeNo(0) && sender.epoch >= life.epoch()
+}
+
+/// Checks whether a program that speaks versions up to `highest` may be in a cluster with this node.
+///
+/// # Errors
+/// The reason, for the log of that program.
+pub(super) fn check_program(life: &OwnLife, highest: u16) -> Result<(), String> {
+    crate::map::check_program(life.map().map_or(OLDEST_VERSION, |map| map.version), highest)
 }
 
 /// Why the cluster cannot be upgraded after these answers, and what to do.

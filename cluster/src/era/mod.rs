@@ -1,5 +1,5 @@
 //! The sequence of a cluster: one node numbers the requests that use several shards, and replication is their only
-//! commit (version 10).
+//! commit.
 //!
 //! ```text
 //!   shard 3    │ 40 │ plain │ 42 │            the parts of batch 41 are in the shards 7 and 9

@@ -293,7 +293,7 @@ pub enum Message<'a> {
     /// The replica holds that version, or a newer one.
     Wrote(Ask),
     /// What is stored under this key? With its value, or its version only.
-    /// The last flag says that a delete asks, which ends the key's permits. Programs before 0.1.2 ignore it.
+    /// The last flag says that a delete asks, which ends the key's permits.
     Read(Ask, KeyHash, &'a [u8], bool, bool),
     /// That is stored; `None` when nothing is. The key is left out, and the value unless it was asked for.
     Found(Ask, Option<Stored<'a>>, bool),

@@ -35,7 +35,7 @@ pub enum RequestKind {
     /// A barrier that each replica confirms only when its disk has it.
     Sync = 6,
     /// A conditional write that consists of [pieces](crate::era::push_piece), which may use all shards. It is refused
-    /// unless its primary is the sequencer. Version 10.
+    /// unless its primary is the sequencer.
     Sequenced = 7,
 }
 

@@ -22,7 +22,7 @@ use super::api::{DiskRoom, DiskShortage};
 use super::links::{CoreLinks, DiskReport, HEARTBEAT_MS};
 use super::wire::LogSection;
 use crate::ids::NodeNo;
-use crate::map::{LOG_2_VERSION, majority};
+use crate::map::majority;
 use crate::view::View;
 
 /// Bytes of its log that a replica keeps for removals, while its shard can do without it.
@@ -67,14 +67,14 @@ impl DiskWatch {
 
     /// Tells all peers, also those that only send requests. It asks those that lack room whether they still do.
     #[cold]
-    pub(super) fn tell(&mut self, now: Millis, left_behind: Vec<u16>, links: &mut CoreLinks, view: &View) {
+    pub(super) fn tell(&mut self, now: Millis, left_behind: Vec<u16>, links: &mut CoreLinks) {
         let shards = Vec::from_iter(left_behind.iter().flat_map(|shard| shard.to_le_bytes()));
         (self.told_at, self.own.left_behind) = (now, left_behind);
         for link in links.iter_mut().filter(|link| link.is_alive) {
             link.owes_echo = true;
             link.wants_echo |= link.disk.room != DiskRoom::Plenty;
         }
-        if self.own.room != DiskRoom::Plenty && view.map.version >= LOG_2_VERSION {
+        if self.own.room != DiskRoom::Plenty {
             links.send_to_all(&LogSection::LeftBehind { shards: &shards });
         }
     }

@@ -10,14 +10,13 @@ use gridkv_engine::store::Store;
 
 use super::links::CoreLinks;
 use crate::ids::Now;
-use crate::map::LOG_4_VERSION;
 use crate::view::View;
 
 /// Sends them, and the samples for eviction. Call it a hundred times a second, or less often while nothing is read.
 pub(super) fn report(now: Now, store: &mut Store, links: &mut CoreLinks, view: &View) {
-    let tells = view.map.version >= LOG_4_VERSION && links.iter().next().is_some();
+    let tells = links.iter().next().is_some();
     // A node that is out of reach may still answer reads.
-    store.doubt_reads_while(links.iter().any(|link| link.leads && !link.is_alive || !tells), now.wall);
+    store.doubt_reads_while(links.iter().any(|link| link.leads && !link.is_alive), now.wall);
     let (mut hashes, mut samples) = (store.take_first_reads(tells), store.entries_mut().take_read_samples());
     if !samples.is_empty() {
         // One read is one use, and a look such as that of `TTL` is none.

@@ -183,7 +183,6 @@ impl LogFollower {
             (self.next, self.is_whole, self.is_due, self.holds, self.confirmed) = (None, false, false, 0, 0);
             let is_lost = knows_lost_commit(standing, log);
             self.has_lost_commit = is_lost
-                && cx.view.map.has_lineage()
                 && !cx.placement().has_counted_loss_since(standing.sure.term)
                 && !cx.core.planted.has(Bug::LostCommitsUncounted);
             if self.has_lost_commit {
@@ -241,7 +240,7 @@ impl LogFollower {
 
     /// Gives the stream's promise, if it has been sent all records up to `last`. Returns whether it has.
     pub(super) fn promise(&mut self, cx: &ShardContext<'_>, last: u64) -> bool {
-        let may = cx.core.links.has_streams() && cx.core.limits.streamed_records > 0;
+        let may = cx.core.limits.streamed_records > 0;
         let promises = may && self.is_pair && self.has_been_sent(last);
         self.is_promised |= promises;
         promises
@@ -429,7 +428,7 @@ impl Followers {
         let (last, shard, term, mut has_answered) = (log.last().index, cx.shard, cx.term, false);
         let lowest = term_start.max(log.base()).max(last.saturating_sub(limits.streamed_records));
         let mut index = last;
-        if links.has_streams() && !disks.is_any_short {
+        if !disks.is_any_short {
             let sent = self.all.iter().filter(|it| links[it.link].is_alive).filter_map(|it| Some(it.next?.after));
             index = sent.filter(|&after| after >= lowest).fold(last, u64::min);
         }

@@ -22,7 +22,7 @@ use super::wire::{BatchHead, Forward, LogSection, StreamPlace, StreamedRecord, u
 use crate::busy::NOTICE_MS;
 use crate::era::BatchNumber;
 use crate::ids::NodeNo;
-use crate::map::{LOG_2_VERSION, Member};
+use crate::map::Member;
 use crate::outbox::{Class, Outbox};
 use crate::view::View;
 
@@ -359,8 +359,6 @@ pub(super) struct CoreLinks {
     round: u64,
     /// See [`BatchHead::term`].
     term: u64,
-    /// Whether the cluster's version has streams.
-    has_streams: bool,
     /// Above the numbers of all items on links that are gone, so that a new link to the same core begins with a gap.
     unused_item: u64,
     /// The number of the last payload that has gone in parts.
@@ -396,17 +394,11 @@ impl CoreLinks {
             window,
             round: 1,
             term: 0,
-            has_streams: false,
             unused_item: 1,
             last_payload: 0,
             sent_sections: 0,
             syncs_always: false,
         }
-    }
-
-    #[inline]
-    pub(super) fn has_streams(&self) -> bool {
-        self.has_streams
     }
 
     #[inline]
@@ -443,7 +435,7 @@ impl CoreLinks {
     /// Follows the members of a new map. Every [`LinkIndex`] must be found again.
     pub(super) fn on_map(&mut self, now: Millis, view: &View) {
         let life_of = |member: &Member| (member.about.id.0, member.about.boot);
-        (self.shards, self.has_streams) = (view.keyspace().shards, view.map.version >= LOG_2_VERSION);
+        self.shards = view.keyspace().shards;
         self.note_used_items();
         self.links.retain_mut(|link| {
             let member = view.map.member(link.node);
@@ -588,15 +580,15 @@ impl CoreLinks {
     #[inline]
     pub(super) fn forward(&mut self, link: LinkIndex, shard: ShardId, term: u64, request: Forward<'_>, has_disk: bool) {
         self.sent_sections += 1;
-        let (is_aside, link) = (has_disk && self.has_streams, &mut self[link]);
-        let batch = if is_aside { &mut link.aside } else { &mut link.sections };
+        let link = &mut self[link];
+        let batch = if has_disk { &mut link.aside } else { &mut link.sections };
         batch.add(shard, term, &LogSection::Forward(request), link.outgoing.next());
     }
 
     /// Whether a request or a reply of so many bytes goes in [parts](super::parts).
     #[inline]
     pub(super) fn is_long(&self, bytes: usize) -> bool {
-        bytes > self.window && self.has_streams && part_bytes(self.window) >= LEAST_PART
+        bytes > self.window && part_bytes(self.window) >= LEAST_PART
     }
 
     /// As [`CoreLinks::forward`], as far as the window allows. Returns about how many bytes have gone, and
@@ -733,9 +725,9 @@ impl CoreLinks {
     }
 
     /// This core has run for so long since the last call. If peers `may_rest`, one that is silent must be asked.
-    pub(super) fn on_tick(&mut self, now: Millis, ran_ms: Millis, may_rest: bool, rests: bool) {
+    pub(super) fn on_tick(&mut self, now: Millis, ran_ms: Millis, rests: bool) {
         for link in &mut self.links {
-            let is_expected = !rests && (link.follows || may_rest && link.leads && link.is_alive);
+            let is_expected = !rests && (link.follows || link.leads && link.is_alive);
             link.silent_ms = if is_expected { link.silent_ms + ran_ms } else { 0 };
             link.has_rested |= rests;
             link.receiving_ms = link.receiving_ms.saturating_sub(ran_ms);
@@ -748,7 +740,7 @@ impl CoreLinks {
             link.payloads.take_if(|payloads| !payloads.on_tick(waited_ms));
             if now >= link.sent_at + HEARTBEAT_MS / 2 && link.gone_at.is_none() {
                 link.owes_echo |= link.leads && !rests;
-                link.wants_echo |= may_rest && link.is_asked();
+                link.wants_echo |= link.is_asked();
                 // The last message may have been lost, and with it the echo that opens the window.
                 link.wants_echo |= link.is_stalled;
             }
@@ -765,8 +757,7 @@ impl CoreLinks {
 
     /// Sends the batches of this round, and begins the next.
     pub(super) fn flush(&mut self, now: Millis, room: i64, disk: DiskRoom, out: &mut Outbox) {
-        let (round, term, has_streams) = (self.round, self.term, self.has_streams);
-        let wants_advances = self.syncs_always && has_streams;
+        let (round, term, wants_advances) = (self.round, self.term, self.syncs_always);
         self.send_long_replies();
         for link in &mut self.links {
             let (to, shard, (echo_round, echo_bytes)) = (link.node, ShardId(link.shard), link.heard);
@@ -785,8 +776,7 @@ impl CoreLinks {
             let first = std::mem::replace(&mut link.first_item, link.outgoing.next());
             link.sections.send(Class::Answer, first, out, |len, first, is_continued| {
                 link.sent_bytes += len as u64;
-                let place =
-                    if has_streams { StreamPlace::Numbered { first, is_continued } } else { StreamPlace::Unnumbered };
+                let place = StreamPlace::Numbered { first, is_continued };
                 let bytes = link.sent_bytes;
                 BatchHead {
                     to,

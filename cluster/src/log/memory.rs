@@ -28,7 +28,6 @@ use super::links::{CoreLink, CoreLinks, HEARTBEAT_MS};
 use super::shard::LoggedShard;
 use super::wire::LogSection;
 use crate::ids::{NodeNo, Now};
-use crate::map::LOG_3_VERSION;
 use crate::planted::{Bug, Planted};
 use crate::view::View;
 
@@ -193,7 +192,7 @@ impl SharedMemory {
         // All primaries share a large excess by their keys.
         let (horizon, is_near) = (store.budget().horizon(), used.abs_diff(ceiling) <= ceiling / MARGIN_OF_OLD);
         self.shares.age = if is_near { KeyAge::of(horizon, links, wall) } else { KeyAge::Alike };
-        if let Some(horizon) = horizon.filter(|_| view.map.version >= LOG_3_VERSION) {
+        if let Some(horizon) = horizon {
             self.tell_horizon(links, horizon, Now { mono: now, wall });
         }
         let level = self.shares.level(ceiling);

@@ -31,7 +31,8 @@ pub(super) fn is_step(id: u64) -> bool {
     id & OF_STEP != 0
 }
 
-/// The id before the first one of a life. It is far above those of older programs, which count from 0.
+/// The id before the first one of a life. It is far above those that stored logs may have from lives that counted
+/// from 0.
 pub(super) fn first_id(life: &Candidate, planted: Planted) -> u64 {
     if planted.has(Bug::NamesakesShareIds) {
         return 0;

@@ -1,4 +1,4 @@
-//! A request or a reply that is longer than the window of its link goes in parts, over several turns (version 8).
+//! A request or a reply that is longer than the window of its link goes in parts, over several turns.
 //! So does a reply that no record keeps, if it finds the window full.
 //!
 //! ```text
@@ -200,7 +200,6 @@ mod tests {
     use crate::ids::NodeNo;
     use crate::log::testing::TrioWorld;
     use crate::log::{LogLimits, LogRequest, RequestKind};
-    use crate::map::{LOG_VERSION, Map};
     use crate::quorum::Level;
 
     const LONG: usize = 9 << 20;
@@ -287,18 +286,6 @@ mod tests {
         run_until(&mut world, 1);
         let writes = world.nodes[1].1.stats().writes;
         assert_eq!((world.runner.refused, world.nodes[0].0.stats().retried, writes), (0, 1, 1));
-    }
-
-    #[test]
-    fn a_cluster_of_version_7_gets_them_whole() {
-        let mut world = TrioWorld::new([0; 3], EvictionPolicy::NoEviction);
-        let map = world.nodes[0].0.view().map.clone();
-        world.adopt(Map { version: LOG_VERSION, epoch: map.epoch + 1, ..(*map).clone() });
-        for (ended, request, reply) in [(1, LONG, 0), (2, 0, LONG)] {
-            world.runner.padding = reply;
-            begin(&mut world, 0, request);
-            assert!(run_until(&mut world, ended).0 > LONG);
-        }
     }
 
     #[test]

@@ -98,7 +98,7 @@ impl RequestTable {
             }
             return ChainVerdict::Parked;
         }
-        // The index 0 names no position: the primary can commit nothing, or an older program has read at `one`.
+        // The index 0 names no position: the primary can commit nothing.
         let shown = Some(read.at).filter(|at| at.index > 0 && read.progress == RequestProgress::Ended(Ok(())));
         if parked == ParkedReply::Dropped || shown.is_some_and(|at| at < floor) {
             self.run_chain_again(cx, id);

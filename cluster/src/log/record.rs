@@ -34,7 +34,7 @@ pub(super) enum RecordKind {
     Check = 5,
     /// A request without changes, which a replica confirms only after a sync of its disk.
     Sync = 6,
-    /// A [part](crate::era) of a batch. The note is its tag, and then the reply if it is a request. Version 10.
+    /// A [part](crate::era) of a batch. The note is its tag, and then the reply if it is a request.
     Part = 7,
     /// The same, with a reply that is too long to keep.
     LongPart = 8,

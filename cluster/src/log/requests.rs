@@ -289,7 +289,7 @@ mod tests {
     use crate::ids::NodeNo;
     use crate::log::LogRequest;
     use crate::log::testing::TrioWorld;
-    use crate::map::{EraStage, LOG_VERSION, Map};
+    use crate::map::{EraStage, Map};
     use crate::outbox::Outbox;
 
     /// A world in which the first node has begun a write of so many bytes, whose primary is the second.
@@ -419,8 +419,6 @@ mod tests {
     fn a_long_write_gets_the_time_that_its_bytes_take() {
         for (bytes, end) in [(0, Err(RequestError::Unknown)), (8 << 20, Ok(1))] {
             let mut world = forwarding(bytes, 900);
-            let map = world.nodes[0].0.view().map.clone();
-            world.adopt(Map { version: LOG_VERSION, epoch: map.epoch + 1, ..(*map).clone() });
             world.run(2000, 0);
             assert_eq!(world.runner.last, Some(end), "{bytes} bytes");
         }

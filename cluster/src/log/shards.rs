@@ -501,7 +501,7 @@ impl LogShards {
         let was_short = disks.is_any_short;
         if disks.look(store, links) || disks.is_due(now.mono) || was_short != disks.is_any_short {
             let left_behind = self.shards.iter().filter(|shard| shard.is_left_behind()).map(|shard| shard.id.0);
-            disks.tell(now.mono, left_behind.collect(), links, &self.view);
+            disks.tell(now.mono, left_behind.collect(), links);
             let led = self.shards.iter().filter(|shard| shard.as_primary().is_some() && !self.core.is_solo);
             let least = led.filter_map(|shard| self.disk_shortage(shard.id)).max();
             store.budget_mut().hold_upkeep(least.is_some_and(|shortage| shortage.room > DiskRoom::Removals));

@@ -18,7 +18,6 @@ use super::context::{ShardContext, USUAL_REPLY};
 use super::copy::ShardCopy;
 use super::wire::{Demand, Forward};
 use crate::ids::NodeNo;
-use crate::map::LOG_2_VERSION;
 use crate::planted::Bug;
 use crate::spanning::step::{ShardShare, StepReply, TxnStep, TxnTry};
 use crate::spanning::{LockTables, StepEffect, StepPlace, drop_lock, drop_locks, has_bulk_lock};
@@ -132,7 +131,7 @@ pub(super) fn run(
     request: &[u8],
     is_own: bool,
 ) -> (Vec<u8>, StepRecord) {
-    let Some((txn, step)) = TxnStep::read(request).filter(|_| cx.view.map.version >= LOG_2_VERSION) else {
+    let Some((txn, step)) = TxnStep::read(request) else {
         return (StepReply::NotNow.to_bytes(), StepRecord::Plain);
     };
     let shortage = cx.shortage(0).map(|shortage| shortage.room);

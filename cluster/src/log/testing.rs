@@ -11,8 +11,8 @@ use rkyv::util::AlignedVec;
 
 use crate::ids::{NodeNo, Now};
 use crate::log::{LogLimits, LogRequest, LogShards, RequestError, RequestKind, RequestRun, RequestRunner};
+use crate::map::Map;
 use crate::map::testing::three;
-use crate::map::{HIGHEST_VERSION, Map};
 use crate::outbox::{Outbox, PrimaryDoubt};
 use crate::planted::Planted;
 use crate::quorum::Level;
@@ -97,7 +97,7 @@ impl TrioWorld {
     }
 
     pub(super) fn planted(limits: [u64; 3], eviction: EvictionPolicy, planted: Planted) -> TrioWorld {
-        let mut map = Map { version: HIGHEST_VERSION, ..three().with_log() };
+        let mut map = three().with_log();
         map.placements.iter_mut().zip((1..=3).cycle()).for_each(|(placement, no)| placement.primary = NodeNo(no));
         let (map, now) = (Arc::new(map), Now { mono: 1000, wall: 1000 });
         let node = |(max_memory, no): (u64, u16)| {

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   head      round | echo_round | to:u16 shard:u16 0:u16 128:u8 flags:u8 | bytes | echo_bytes | term | room
-//!             in version 8 also: the number of its first item of the stream
+//!             unless it is aside also: the number of its first item of the stream
 //!   section   len:u32 shard:u16 kind:u8 flags:u8 | the words of its kind | `len` bytes | zeros up to a multiple of 8
 //! ```
 //!
@@ -10,9 +10,9 @@
 //!
 //! | section | says | answered by |
 //! |---|---|---|
-//! | `Record` | this is the next record (version 8) | `Receipt`, or as an `Append` |
+//! | `Record` | this is the next record | `Receipt`, or as an `Append` |
 //! | `Advance` | write this record to your disk; its `Record` follows. Only for a core whose heads ask for them | |
-//! | `Pause` | further records are not in the stream (version 8) | |
+//! | `Pause` | further records are not in the stream | |
 //! | `Probe` | where does your log stand? | `Standing` |
 //! | `Append` | these records follow that position | `Ack`, or `Standing` after a gap |
 //! | `Fetch` | a new primary lacks records | `Append`, or `Standing` if they are gone |
@@ -20,17 +20,17 @@
 //! | `PageWanted` | I have these versions in this range | `Page` |
 //! | `PieceWanted` | I have so many bytes of the long collections of that page | `Piece` |
 //! | `Forward` | run this request | `Reply` |
-//! | `Part` | these bytes belong to a long `Forward` or `Reply` (version 8) | |
+//! | `Part` | these bytes belong to a long `Forward` or `Reply` | |
 //! | `Where` | how far must I be for a linearizable read? | `At` |
-//! | `LeaseWanted` | I have this map, and want leases (version 9) | `Lease` |
-//! | `Commit` | what you have of the records up to this one is committed (version 9) | |
+//! | `LeaseWanted` | I have this map, and want leases | `Lease` |
+//! | `Commit` | what you have of the records up to this one is committed | |
 //! | `Reads` | these keys were read here | |
-//! | `Horizon` | the keys that I evict were written so long ago (version 9) | |
-//! | `LeftBehind` | my disk has no room for the records of these shards (version 8) | |
+//! | `Horizon` | the keys that I evict were written so long ago | |
+//! | `LeftBehind` | my disk has no room for the records of these shards | |
 //! | `Await` | tell me when this key has another stamp | `Changed` |
-//! | `Arrivals` | you are the next primary, and these readers wait at streams (version 10) | |
-//! | `Watermark` | all parts up to this batch are held (version 10) | |
-//! | `Letters` | these bytes belong to the letters of a spread era (version 10) | `Letters` |
+//! | `Arrivals` | you are the next primary, and these readers wait at streams | |
+//! | `Watermark` | all parts up to this batch are held | |
+//! | `Letters` | these bytes belong to the letters of a spread era | `Letters` |
 //!
 //! Any message may be lost, doubled or late. Every section names the term that its sender has adopted.
 
@@ -105,11 +105,11 @@ pub(super) struct BatchHead {
     pub(super) term: u64,
     /// Bytes below the sender's memory limit; negative above it, `i64::MAX` without one.
     pub(super) room: i64,
-    /// In the highest two bits of the flags, which 1152e539 ignores.
+    /// In the highest two bits of the flags.
     pub(super) disk: DiskRoom,
     /// The receiver is to answer, even if it has nothing to say.
     pub(super) wants_echo: bool,
-    /// The sender's output waits for syncs, so it wants [advances](super::advance). Releases up to 0.1.2 ignore it.
+    /// The sender's output waits for syncs, so it wants [advances](super::advance). A peer may ignore that.
     pub(super) wants_advances: bool,
     pub(super) place: StreamPlace,
 }
@@ -117,8 +117,6 @@ pub(super) struct BatchHead {
 /// Where a message stands in the [stream](super::stream) of its link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum StreamPlace {
-    /// The cluster's version has no streams.
-    Unnumbered,
     /// Its first item has this number, or the next item will. With `is_continued`, its batch has further messages.
     Numbered { first: u64, is_continued: bool },
     /// It has only `Forward`s and `Advance`s, and may overtake other messages. Its head says nothing about the link.
@@ -150,7 +148,6 @@ impl BatchHead {
 
     pub(super) fn write(&self, to: &mut Vec<u8>) {
         let place: u64 = match self.place {
-            StreamPlace::Unnumbered => 0,
             StreamPlace::Numbered { is_continued, .. } => 1 + u64::from(is_continued),
             StreamPlace::Aside => 3,
         };
@@ -169,7 +166,7 @@ impl BatchHead {
         let (to, shard, wants_echo) = (NodeNo(small as u16), ShardId((small >> 16) as u16), small >> 56 & 1 != 0);
         let (room, disk, wants_advances) = (room as i64, DiskRoom::from_bits(small >> 62), small >> 59 & 1 != 0);
         let place = match small >> 57 & 3 {
-            0 => StreamPlace::Unnumbered,
+            0 => return Err(LogWireError),
             3 => StreamPlace::Aside,
             numbered => StreamPlace::Numbered { first: bounded(take::<1>(message)?[0])?, is_continued: numbered == 2 },
         };
@@ -214,7 +211,7 @@ pub(super) struct Append<'a> {
     pub(super) commits: bool,
     /// It is to be confirmed even without records.
     pub(super) asks: bool,
-    /// Disks are so full that the shard takes no more data. The receiver is to use its last room. 1152e539 always does.
+    /// Disks are so full that the shard takes no more data. The receiver is to use its last room.
     pub(super) insists: bool,
     pub(super) bytes: &'a [u8],
 }
@@ -279,7 +276,7 @@ pub(super) struct Forward<'a> {
     pub(super) hash: KeyHash,
     pub(super) kind: RequestKind,
     pub(super) demand: Demand,
-    /// It is a read that may rest on the primary's lease (version 9).
+    /// It is a read that may rest on the primary's lease.
     pub(super) may_lease: bool,
     pub(super) bytes: &'a [u8],
 }
@@ -358,7 +355,7 @@ pub(super) enum LogSection<'a> {
         offset: usize,
     },
     /// See [`pack_version`]. `disputes`: the sender has had another digest than the primary. `only_kept`: it has no
-    /// room for entries; 1152e539 sends them all the same.
+    /// room for entries.
     PageWanted {
         number: u64,
         disputes: bool,
@@ -935,7 +932,7 @@ mod tests {
         sections
     }
 
-    fn sections_of_version_9() -> Vec<LogSection<'static>> {
+    fn sections_of_leases() -> Vec<LogSection<'static>> {
         let (question, hash, bytes) = (LeaseQuestion { series: 1, asked_at: 2 }, KeyHash(3), b"bytes");
         let (kind, demand, commits, promises, answers) = (RequestKind::Read, Demand::Commit, false, false, false);
         let mut grants = Vec::new();
@@ -959,11 +956,11 @@ mod tests {
     }
 
     #[test]
-    fn version_9_has_its_recorded_bytes() {
-        assert_recorded("log-9.txt", &sections_of_version_9(), |it, to| it.write(ShardId(200), 6, to));
+    fn leases_have_their_recorded_bytes() {
+        assert_recorded("log-9.txt", &sections_of_leases(), |it, to| it.write(ShardId(200), 6, to));
     }
 
-    fn sections_of_version_10() -> Vec<LogSection<'static>> {
+    fn sections_of_eras() -> Vec<LogSection<'static>> {
         let (kind, demand, bytes) = (RequestKind::Sequenced, Demand::Commit, b"bytes");
         vec![
             LogSection::Arrivals { bytes },
@@ -974,8 +971,8 @@ mod tests {
     }
 
     #[test]
-    fn version_10_has_its_recorded_bytes() {
-        assert_recorded("log-10.txt", &sections_of_version_10(), |it, to| it.write(ShardId(200), 6, to));
+    fn eras_have_their_recorded_bytes() {
+        assert_recorded("log-10.txt", &sections_of_eras(), |it, to| it.write(ShardId(200), 6, to));
         let (last, last_batch) = (vec![(NodeNo(2), 3)].into(), BatchNumber { era: 4, number: 5 });
         assert_recorded("log-payloads-10.txt", &[OriginTable { last, forgotten: NodeNo(1), last_batch }], |it, to| {
             *to = pack_origins(it);
@@ -1034,10 +1031,9 @@ mod tests {
     }
 
     #[test]
-    fn version_7_has_its_recorded_bytes() {
+    fn each_section_has_its_recorded_bytes() {
         assert_each_variant!(
-            [sections(), sections_of_streams(), sections_of_version_9(), sections_of_version_10(), vec![ADVANCE]]
-                .concat(),
+            [sections(), sections_of_streams(), sections_of_leases(), sections_of_eras(), vec![ADVANCE]].concat(),
             LogSection::Record(_),
             LogSection::Advance { .. },
             LogSection::Pause,
@@ -1070,7 +1066,7 @@ mod tests {
             LogSection::Letters(_),
         );
         let (to, shard, [round, echo_round, bytes, echo_bytes, term]) = (NodeNo(1), ShardId(2), [3, 4, 5, 6, 7]);
-        let (disk, place) = (DiskRoom::Plenty, StreamPlace::Unnumbered);
+        let (disk, place) = (DiskRoom::Plenty, StreamPlace::Numbered { first: 4, is_continued: false });
         let head = BatchHead {
             to,
             shard,
@@ -1104,7 +1100,7 @@ mod tests {
 
     #[test]
     fn every_section_is_read_as_it_was_written_and_refused_when_cut() {
-        for section in [sections(), sections_of_streams(), sections_of_version_9(), sections_of_version_10()].concat() {
+        for section in [sections(), sections_of_streams(), sections_of_leases(), sections_of_eras()].concat() {
             let (mut written, mut aligned) = (Vec::new(), AlignedVec::<8>::new());
             section.write(ShardId(200), 6, &mut written);
             aligned.extend_from_slice(&written);

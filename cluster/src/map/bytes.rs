@@ -1,32 +1,56 @@
 //! The bytes of a map, for the register, for disk and for peers.
 //!
 //! ```text
-//!   version 6   archive of a ReleasedMap
-//!   from 7 on   the same | archive of the additions | their length: u32 | version: u16 | 16 bytes of 0xFF
-//!   8 and 10    each with further additions; from 10 on, the highest bit of their length marks the rare ones
+//!   archive of a MapBase | archive of the additions | their length: u32 | version: u16 | 16 bytes of 0xFF
 //! ```
 //!
-//! rkyv finds its root at the end. So a program of version 6 refuses the longer form, where it would ignore bytes in
-//! front, and drop them when it encodes the map again. An archive does not describe its layout: no archived type of a
-//! released version may change, which the golden files in `cluster/tests/golden/` check.
+//! The highest bit of the length marks [`RareAdditions`]. An archive does not describe its layout, so no type in this
+//! file may change, nor the way in which they nest. The golden files in `cluster/tests/golden/` check that.
+//!
+//! Not here: stored maps of older versions ([`crate::migrations`]).
 
+use rkyv::api::high::{HighDeserializer, HighValidator};
+use rkyv::bytecheck::CheckBytes;
 use rkyv::rancor::Error as Failure;
 use rkyv::util::AlignedVec;
 use rkyv::{Archive, Deserialize, Serialize};
 
 use super::{
-    CatalogLog, ClusterFollowing, ClusterSequence, DEFAULT_DATABASES, HIGHEST_VERSION, LEADERLESS_VERSION,
-    LOG_2_VERSION, LOG_4_VERSION, LOG_VERSION, LeftOutShard, Map, MapLineage, ModeSwitch, NodeReturns, ReleasedMap,
-    ReplicationMode,
+    CatalogLog, ClusterFollowing, ClusterSequence, DEFAULT_DATABASES, HIGHEST_VERSION, LeftOutShard, Map, MapLineage,
+    Member, ModeSwitch, NodeReturns, OLDEST_VERSION, Placement, Quorums, Replica, ReplicationMode, Stage,
 };
 use crate::ids::NodeNo;
 
 const MARK: [u8; 16] = [0xFF; 16];
 const HAS_RARE: u32 = 1 << 31;
 
-/// The fields of a [`Map`] that version 6 lacks.
+/// The members, and which of them hold each shard.
 #[derive(Archive, Serialize, Deserialize)]
-struct MapAdditions {
+pub(crate) struct MapBase {
+    cluster: u64,
+    epoch: u64,
+    seed: u64,
+    quorums: Quorums,
+    members: Vec<Member>,
+    voters: Vec<NodeNo>,
+    next_voters: Vec<NodeNo>,
+    next_no: u16,
+    placements: Vec<PlacementBase>,
+}
+
+#[derive(Archive, Serialize, Deserialize)]
+struct PlacementBase {
+    epoch: u64,
+    replicas: Vec<Replica>,
+    stage: Stage,
+    joining: Option<NodeNo>,
+    leaving: Option<NodeNo>,
+    losses: u32,
+}
+
+/// What the replicated log adds.
+#[derive(Archive, Serialize, Deserialize)]
+pub(crate) struct LogAdditions {
     /// By shard: the primary and its epoch. Empty in a leaderless cluster.
     primaries: Vec<(NodeNo, u64)>,
     switch: ModeSwitch,
@@ -34,10 +58,10 @@ struct MapAdditions {
     returns: NodeReturns,
 }
 
-/// The same from version 8 on.
+/// The same, and what a map remembers of its past.
 #[derive(Archive, Serialize, Deserialize)]
-struct MapAdditionsOf8 {
-    of_7: MapAdditions,
+pub(crate) struct LineageAdditions {
+    of_log: LogAdditions,
     /// By shard: the tag of its term, and the epoch of its last loss.
     terms: Vec<(u32, u64)>,
     lineage: MapLineage,
@@ -45,75 +69,83 @@ struct MapAdditionsOf8 {
     catalog: Option<CatalogLog>,
 }
 
-/// The same from version 10 on.
+/// The additions of most maps.
 #[derive(Archive, Serialize, Deserialize)]
-struct MapAdditionsOf10 {
-    of_8: MapAdditionsOf8,
+struct UsualAdditions {
+    of_lineage: LineageAdditions,
     sequence: ClusterSequence,
 }
 
 /// The same while shards are left out of the sequence, or if the number of databases is not the default.
 #[derive(Archive, Serialize, Deserialize)]
-struct MapAdditionsWithRare {
-    of_10: MapAdditionsOf10,
+struct RareAdditions {
+    usual: UsualAdditions,
     left_out: Vec<LeftOutShard>,
     databases: u8,
 }
 
-impl MapAdditionsOf10 {
-    fn of(map: &Map) -> MapAdditionsOf10 {
-        MapAdditionsOf10 { of_8: MapAdditionsOf8::of(map), sequence: map.sequence }
+impl MapBase {
+    fn of(map: &Map) -> MapBase {
+        let placement = |placement: &Placement| {
+            let Placement { epoch, stage, joining, leaving, losses, .. } = *placement;
+            PlacementBase { epoch, replicas: placement.replicas.clone(), stage, joining, leaving, losses }
+        };
+        let Map { cluster, epoch, seed, quorums, next_no, .. } = *map;
+        let (members, voters, next_voters) = (map.members.clone(), map.voters.clone(), map.next_voters.clone());
+        let placements = map.placements.iter().map(placement).collect();
+        MapBase { cluster, epoch, seed, quorums, members, voters, next_voters, next_no, placements }
     }
 
-    fn add_to(self, map: &mut Map) -> Result<(), String> {
-        map.sequence = self.sequence;
-        self.of_8.add_to(map)
-    }
-}
-
-impl MapAdditionsOf8 {
-    fn of(map: &Map) -> MapAdditionsOf8 {
-        let terms = map.placements.iter().map(|p| (p.term_tag, p.loss_epoch)).collect();
-        MapAdditionsOf8 {
-            of_7: MapAdditions::of(map),
-            terms,
-            lineage: map.lineage.clone(),
-            resting: map.resting.clone(),
-            catalog: map.catalog.clone(),
+    /// The leaderless map of that version without additions.
+    pub(crate) fn into_map(self, version: u16) -> Map {
+        let placement = |PlacementBase { epoch, replicas, stage, joining, leaving, losses }| Placement {
+            epoch,
+            replicas,
+            stage,
+            joining,
+            leaving,
+            losses,
+            primary: NodeNo(0),
+            primary_epoch: 0,
+            term_tag: 0,
+            loss_epoch: 0,
+        };
+        let MapBase { cluster, epoch, seed, quorums, members, voters, next_voters, next_no, placements } = self;
+        Map {
+            cluster,
+            epoch,
+            seed,
+            quorums,
+            members,
+            voters,
+            next_voters,
+            next_no,
+            placements: placements.into_iter().map(placement).collect(),
+            replication: ReplicationMode::Leaderless,
+            version,
+            switch: ModeSwitch::default(),
+            following: None,
+            returns: NodeReturns::default(),
+            lineage: MapLineage::default(),
+            resting: Vec::new(),
+            catalog: None,
+            sequence: ClusterSequence::default(),
+            left_out: Vec::new(),
+            databases: DEFAULT_DATABASES,
         }
     }
-
-    fn add_to(self, map: &mut Map) -> Result<(), String> {
-        (map.lineage, map.resting, map.catalog) = (self.lineage, self.resting, self.catalog);
-        for (placement, term) in map.placements.iter_mut().zip(self.terms) {
-            (placement.term_tag, placement.loss_epoch) = term;
-        }
-        self.of_7.add_to(map)
-    }
 }
 
-fn aligned(bytes: &[u8]) -> AlignedVec<16> {
-    let mut aligned = AlignedVec::with_capacity(bytes.len());
-    aligned.extend_from_slice(bytes);
-    aligned
-}
-
-/// The bytes before the version, and the version, if the map has the longer form.
-fn split_version(bytes: &[u8]) -> Option<(&[u8], u16)> {
-    let (rest, version) = bytes.strip_suffix(&MARK)?.split_last_chunk()?;
-    Some((rest, u16::from_le_bytes(*version)))
-}
-
-impl MapAdditions {
-    fn of(map: &Map) -> MapAdditions {
+impl LogAdditions {
+    fn of(map: &Map) -> LogAdditions {
         let primaries = match map.replication {
             ReplicationMode::Leaderless => Vec::new(),
             ReplicationMode::Log => map.placements.iter().map(|p| (p.primary, p.primary_epoch)).collect(),
         };
-        MapAdditions { primaries, switch: map.switch, following: map.following, returns: map.returns.clone() }
+        LogAdditions { primaries, switch: map.switch, following: map.following, returns: map.returns.clone() }
     }
 
-    fn add_to(self, map: &mut Map) -> Result<(), String> {
+    pub(crate) fn add_to(self, map: &mut Map) -> Result<(), String> {
         (map.switch, map.following, map.returns) = (self.switch, self.following, self.returns);
         if !self.primaries.is_empty() {
             if self.primaries.len() != map.placements.len() {
@@ -128,74 +160,95 @@ impl MapAdditions {
     }
 }
 
+impl LineageAdditions {
+    fn of(map: &Map) -> LineageAdditions {
+        LineageAdditions {
+            of_log: LogAdditions::of(map),
+            terms: map.placements.iter().map(|p| (p.term_tag, p.loss_epoch)).collect(),
+            lineage: map.lineage.clone(),
+            resting: map.resting.clone(),
+            catalog: map.catalog.clone(),
+        }
+    }
+
+    pub(crate) fn add_to(self, map: &mut Map) -> Result<(), String> {
+        (map.lineage, map.resting, map.catalog) = (self.lineage, self.resting, self.catalog);
+        for (placement, term) in map.placements.iter_mut().zip(self.terms) {
+            (placement.term_tag, placement.loss_epoch) = term;
+        }
+        self.of_log.add_to(map)
+    }
+}
+
+/// Reads an archive from untrusted bytes.
+pub(crate) fn unarchive<T: Archive>(bytes: &[u8]) -> Result<T, String>
+where
+    T::Archived: for<'a> CheckBytes<HighValidator<'a, Failure>> + Deserialize<T, HighDeserializer<Failure>>,
+{
+    let mut aligned = AlignedVec::<16>::with_capacity(bytes.len());
+    aligned.extend_from_slice(bytes);
+    rkyv::from_bytes::<T, Failure>(&aligned).map_err(|error| format!("not a map: {error}"))
+}
+
+/// The bytes of a map, taken apart.
+pub(crate) struct MapParts<'a> {
+    pub(crate) base: &'a [u8],
+    pub(crate) additions: &'a [u8],
+    has_rare: bool,
+    pub(crate) version: u16,
+}
+
+impl MapParts<'_> {
+    pub(crate) fn of(bytes: &[u8]) -> Option<MapParts<'_>> {
+        let (rest, version) = bytes.strip_suffix(&MARK)?.split_last_chunk()?;
+        let (rest, len) = rest.split_last_chunk()?;
+        let len = u32::from_le_bytes(*len);
+        let (base, additions) = rest.split_at(rest.len().checked_sub((len & !HAS_RARE) as usize)?);
+        Some(MapParts { base, additions, has_rare: len & HAS_RARE != 0, version: u16::from_le_bytes(*version) })
+    }
+}
+
 impl Map {
-    /// The cluster version of an encoded map, without decoding it.
+    /// The cluster version that an encoded map names, without decoding it.
     #[doc(hidden)]
-    pub fn version_of(bytes: &[u8]) -> u16 {
-        split_version(bytes).map_or(LEADERLESS_VERSION, |(_, version)| version)
+    pub fn version_of(bytes: &[u8]) -> Option<u16> {
+        MapParts::of(bytes).map(|parts| parts.version)
     }
 
     /// Serialises the map for the register, for disk and for peers.
     pub fn encode(&self) -> Vec<u8> {
-        let mut bytes = rkyv::to_bytes::<Failure>(&self.fields_of_version_6()).expect("a map is plain data").to_vec();
-        if self.version >= LOG_VERSION {
-            let has_rare =
-                self.version >= LOG_4_VERSION && (!self.left_out.is_empty() || self.databases != DEFAULT_DATABASES);
-            let additions = match self.version {
-                _ if has_rare => rkyv::to_bytes::<Failure>(&MapAdditionsWithRare {
-                    of_10: MapAdditionsOf10::of(self),
-                    left_out: self.left_out.clone(),
-                    databases: self.databases,
-                }),
-                LOG_4_VERSION.. => rkyv::to_bytes::<Failure>(&MapAdditionsOf10::of(self)),
-                LOG_2_VERSION.. => rkyv::to_bytes::<Failure>(&MapAdditionsOf8::of(self)),
-                _ => rkyv::to_bytes::<Failure>(&MapAdditions::of(self)),
-            };
-            let additions = additions.expect("they are plain data");
-            bytes.extend_from_slice(&additions);
-            bytes.extend_from_slice(&(additions.len() as u32 | if has_rare { HAS_RARE } else { 0 }).to_le_bytes());
-            bytes.extend_from_slice(&self.version.to_le_bytes());
-            bytes.extend_from_slice(&MARK);
-        }
-        bytes
+        let usual = UsualAdditions { of_lineage: LineageAdditions::of(self), sequence: self.sequence };
+        let (left_out, databases) = (self.left_out.clone(), self.databases);
+        let (additions, flag) = match left_out.is_empty() && databases == DEFAULT_DATABASES {
+            true => (rkyv::to_bytes::<Failure>(&usual), 0),
+            false => (rkyv::to_bytes::<Failure>(&RareAdditions { usual, left_out, databases }), HAS_RARE),
+        };
+        let [base, additions] =
+            [rkyv::to_bytes::<Failure>(&MapBase::of(self)), additions].map(|it| it.expect("a map is plain data"));
+        let len = additions.len() as u32 | flag;
+        [&base[..], &additions, &len.to_le_bytes(), &self.version.to_le_bytes(), &MARK].concat()
     }
 
     /// Reads a map from untrusted bytes.
     ///
     /// # Errors
-    /// If they are not a map, or one that violates its invariants ([`Map::check`]).
+    /// If they are not a map of a version that this program speaks, or one that violates its invariants
+    /// ([`Map::check`]).
     pub fn decode(bytes: &[u8]) -> Result<Map, String> {
-        let wrong = |error: Failure| format!("not a map: {error}");
-        let mut has_rare = false;
-        let (first, additions) = match split_version(bytes) {
-            Some((rest, version @ LOG_VERSION..=HIGHEST_VERSION)) => {
-                let (rest, len) = rest.split_last_chunk().ok_or("not a map: too short")?;
-                let len = u32::from_le_bytes(*len);
-                has_rare = version >= LOG_4_VERSION && len & HAS_RARE != 0;
-                let len = if has_rare { len - HAS_RARE } else { len };
-                let at = rest.len().checked_sub(len as usize).ok_or("not a map: too short")?;
-                (&rest[..at], Some(&rest[at..]))
-            }
-            Some((_, version)) => return Err(format!("a map of version {version}, which this program does not speak")),
-            None => (bytes, None),
-        };
-        let mut map = Map::of_version_6(rkyv::from_bytes::<ReleasedMap, Failure>(&aligned(first)).map_err(wrong)?);
-        map.version = Map::version_of(bytes);
-        match additions.map(aligned) {
-            Some(bytes) if has_rare => {
-                let additions = rkyv::from_bytes::<MapAdditionsWithRare, Failure>(&bytes).map_err(wrong)?;
-                (map.left_out, map.databases) = (additions.left_out, additions.databases);
-                additions.of_10.add_to(&mut map)?
-            }
-            Some(bytes) if map.version >= LOG_4_VERSION => {
-                rkyv::from_bytes::<MapAdditionsOf10, Failure>(&bytes).map_err(wrong)?.add_to(&mut map)?
-            }
-            Some(bytes) if map.version >= LOG_2_VERSION => {
-                rkyv::from_bytes::<MapAdditionsOf8, Failure>(&bytes).map_err(wrong)?.add_to(&mut map)?
-            }
-            Some(bytes) => rkyv::from_bytes::<MapAdditions, Failure>(&bytes).map_err(wrong)?.add_to(&mut map)?,
-            None => {}
+        let MapParts { base, additions, has_rare, version } = MapParts::of(bytes).ok_or("not a map: it has no end")?;
+        if !(OLDEST_VERSION..=HIGHEST_VERSION).contains(&version) {
+            return Err(format!("a map of version {version}, which this program does not speak"));
         }
+        let mut map = unarchive::<MapBase>(base)?.into_map(version);
+        let usual: UsualAdditions = if has_rare {
+            let rare: RareAdditions = unarchive(additions)?;
+            (map.left_out, map.databases) = (rare.left_out, rare.databases);
+            rare.usual
+        } else {
+            unarchive(additions)?
+        };
+        map.sequence = usual.sequence;
+        usual.of_lineage.add_to(&mut map)?;
         map.check()?;
         Ok(map)
     }

@@ -15,7 +15,7 @@ use std::fmt;
 
 use rkyv::{Archive, Deserialize, Serialize};
 
-use super::{LOG_2_VERSION, Map, MapRefusal, invalid};
+use super::{Map, MapRefusal, invalid};
 
 /// A log with more bytes takes no further record until it is trimmed.
 const FULL_BYTES: usize = 2 << 20;
@@ -85,9 +85,6 @@ impl CatalogStep {
 impl Map {
     /// The map after a step that was planned at this head of the catalog; `None` if the cluster had none.
     pub(super) fn with_catalog_step(&self, head: Option<u64>, step: &CatalogStep) -> Result<Map, MapRefusal> {
-        if self.version < LOG_2_VERSION {
-            return Err(invalid("the cluster's version is too low for that: run `gridkv-node admin upgrade` first"));
-        }
         let log = self.catalog.clone().unwrap_or_default();
         let catalog = match step {
             CatalogStep::Trim => {
@@ -111,11 +108,11 @@ impl Map {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{MapProposal, testing};
+    use super::super::{MapChange, testing::three};
     use super::*;
 
     fn step(map: &Map, head: Option<u64>, step: CatalogStep) -> Result<Map, MapRefusal> {
-        let next = map.after(&MapProposal::Catalog { head, step })?;
+        let next = map.after(&MapChange::Catalog { head, step })?;
         assert_eq!(Map::decode(&next.encode()).as_ref(), Ok(&next));
         Ok(next)
     }
@@ -124,14 +121,9 @@ mod tests {
         CatalogStep::Append(CatalogRecord { id, bytes: vec![7; len] })
     }
 
-    fn upgraded() -> Map {
-        Map { version: LOG_2_VERSION, ..testing::three() }
-    }
-
     #[test]
     fn of_two_changes_at_one_head_the_second_is_stale() {
-        assert!(matches!(step(&testing::three(), None, append(5, 1)), Err(MapRefusal::Invalid(_))));
-        let first = step(&upgraded(), None, append(5, 1)).unwrap();
+        let first = step(&three(), None, append(5, 1)).unwrap();
         let second = step(&first, Some(5), append(9, 1)).unwrap();
         for late in [append(3, 1), CatalogStep::Check, CatalogStep::End] {
             assert_eq!(step(&second, Some(5), late.clone()), Err(MapRefusal::Stale));
@@ -143,7 +135,7 @@ mod tests {
 
     #[test]
     fn a_trim_keeps_later_records_and_makes_room() {
-        let map = step(&step(&upgraded(), None, append(5, 1)).unwrap(), Some(5), append(9, FULL_BYTES)).unwrap();
+        let map = step(&step(&three(), None, append(5, 1)).unwrap(), Some(5), append(9, FULL_BYTES)).unwrap();
         assert!(matches!(step(&map, Some(9), append(3, 1)), Err(MapRefusal::Invalid(_))));
         let map = step(&map, Some(5), CatalogStep::Trim).unwrap();
         let lacking = |id| map.catalog.as_ref().unwrap().after(id).map(<[_]>::len);

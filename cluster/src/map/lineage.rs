@@ -1,4 +1,4 @@
-//! Which maps a map descends from, and how two branches become one again. Only under the log, from cluster version 8.
+//! Which maps a map descends from, and how two branches become one again. Only under the log.
 //!
 //! The register gives an epoch one map as long as the voters remember. A voter with an old directory has forgotten.
 //! With a voter that was away it may choose further maps for epochs that had one:
@@ -18,7 +18,7 @@
 use rkyv::{Archive, Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{LOG_2_VERSION, LOG_4_VERSION, Map, MapRefusal, Member, Placement, Standing, TAKEOVER_EPOCHS};
+use super::{Map, MapRefusal, Member, Placement, Standing, TAKEOVER_EPOCHS};
 
 /// Ancestors that a map lists, and as many abandoned maps.
 const MOST_LISTED: usize = 256;
@@ -33,7 +33,7 @@ struct MapStamp {
 }
 
 impl MapStamp {
-    /// Never 0, which marks a term from before version 8.
+    /// Never 0, which marks a stored term without a tag.
     fn tag(self) -> u32 {
         (self.id as u32 % (1 << TAG_BITS)).max(1)
     }
@@ -89,14 +89,9 @@ impl Placement {
 }
 
 impl Map {
-    /// Whether its terms have tags, and its placements know their last loss.
-    pub(crate) fn has_lineage(&self) -> bool {
-        self.has_log() && self.version >= LOG_2_VERSION
-    }
-
     /// Gives a new map its id, and the terms that it begins their tag.
     pub(crate) fn stamped(mut self) -> Map {
-        if self.has_lineage() {
+        if self.has_log() {
             let stamp = MapStamp { epoch: self.epoch, id: xxh3_64(&self.encode()) };
             self.lineage.ancestors.push(stamp);
             keep_newest(&mut self.lineage.ancestors);
@@ -163,9 +158,7 @@ impl Map {
         }
         let epoch = self.epoch.max(other.epoch) + 1;
         let mut next = Map { epoch, next_no: self.next_no.max(other.next_no), ..self.clone() };
-        if next.version >= LOG_4_VERSION {
-            next.databases = next.databases.max(other.databases);
-        }
+        next.databases = next.databases.max(other.databases);
         for (shard, theirs) in other.placements.iter().enumerate() {
             next.begin_term(shard);
             let placement = &mut next.placements[shard];
@@ -194,20 +187,21 @@ impl Map {
 mod tests {
     use super::*;
     use crate::ids::NodeNo;
+    use crate::map::MapChange;
     use crate::map::testing::{candidate, three};
-    use crate::map::{MapChange, MapProposal};
-    use crate::recorded::assert_recorded;
+    use crate::migrations::read_stored_map;
+    use crate::recorded::recorded_bytes;
 
     fn root() -> Map {
-        Map { version: LOG_2_VERSION, ..three().with_log() }.stamped()
+        three().with_log().stamped()
     }
 
     fn restarted(map: &Map, node: u16, boot: u64) -> Map {
-        map.after(&MapChange::Admit(candidate(node, boot)).into()).unwrap()
+        map.after(&MapChange::Admit(candidate(node, boot))).unwrap()
     }
 
     fn much_later(map: &Map) -> Map {
-        (0..=MOST_LISTED).fold(map.clone(), |map, _| map.after(&MapProposal::Replicas(3)).unwrap())
+        (0..=MOST_LISTED).fold(map.clone(), |map, _| map.after(&MapChange::Replicas(3)).unwrap())
     }
 
     #[test]
@@ -227,14 +221,14 @@ mod tests {
             assert!(!later.has_parted_from(&root()) && !later.has_parted_from(&kept));
         }
         let takeover = MapChange::TakeOver { life: NodeNo(2), reachable: Vec::new() };
-        assert!(!kept.after(&takeover.into()).unwrap().has_parted_from(&lost));
+        assert!(!kept.after(&takeover).unwrap().has_parted_from(&lost));
     }
 
     #[test]
     fn a_reunion_follows_both_branches_and_counts_a_loss() {
         let (first, kept) = (restarted(&root(), 1, 5), restarted(&root(), 1, 9));
         let lost = restarted(&restarted(&first, 2, 6), 4, 7);
-        let reunite = MapProposal::Abandon(Box::new(lost.clone()));
+        let reunite = MapChange::Abandon(Box::new(lost.clone()));
         let next = kept.after(&reunite).unwrap();
         for map in [&root(), &first, &lost, &kept] {
             assert!(!next.has_parted_from(map) && next.epoch > map.epoch && next.next_no >= map.next_no);
@@ -248,12 +242,13 @@ mod tests {
     }
 
     #[test]
-    fn a_lineage_has_its_recorded_bytes() {
+    fn a_stored_lineage_is_read() {
         let (ancestors, abandoned) = (vec![MapStamp { epoch: 3, id: 4 }], vec![MapStamp { epoch: 1, id: 2 }]);
         let mut map = Map { lineage: MapLineage { ancestors, abandoned, reunions: 5 }, ..root() };
         map.placements.truncate(1);
         map.resting.push(crate::ids::NodeNo(8));
         (map.placements[0].term_tag, map.placements[0].loss_epoch) = (6, 7);
-        assert_recorded("lineage-8.txt", &[map], |map, to| to.extend_from_slice(&map.encode()));
+        let stored = read_stored_map(&recorded_bytes("lineage-8.txt")[0]);
+        assert_eq!(stored, Ok(Map { version: crate::map::OLDEST_VERSION, ..map }));
     }
 }

@@ -8,15 +8,13 @@
 //!              in use    resting     free         the first two changes admit nobody, and the node asks again
 //! ```
 //!
-//! That needs no new field, so older programs read such a map, and a cluster that has run out can upgrade node by node.
-//!
-//! A number is not given while the map names it, nor, from cluster version 8 on, in the [`REST_EPOCHS`] after that.
+//! A number is not given while the map names it, nor in the [`REST_EPOCHS`] after that.
 //! What may remember it for longer tells its lives apart: `docs/internals/protocols/map.md` has the list. Numbers no
 //! longer say which of two lives is the later one.
 
 use std::collections::BTreeSet;
 
-use super::{LOG_2_VERSION, Map, Member};
+use super::{Map, Member};
 use crate::ids::{NodeId, NodeNo};
 
 /// For so many epochs a number rests when its life has left the map: nodes still have links and timers for that life.
@@ -49,7 +47,7 @@ impl Map {
 
     /// Lets the numbers rest that only the map `before` names, if their turn is near.
     pub(super) fn rest_numbers(&mut self, before: &Map) {
-        if self.version >= LOG_2_VERSION && self.next_no >= u16::MAX - REST_EPOCHS {
+        if self.next_no >= u16::MAX - REST_EPOCHS {
             let (named, turn) = (self.named_numbers(), self.epoch as u16);
             self.resting.extend(before.named_numbers().difference(&named));
             self.resting.retain(|no| no.0.wrapping_sub(turn) <= REST_EPOCHS);
@@ -92,12 +90,12 @@ mod tests {
 
     use super::*;
     use crate::map::testing::{candidate, step_all, three};
-    use crate::map::{Candidate, HIGHEST_VERSION, MapChange, MapProposal, Quorums, Transition};
+    use crate::map::{Candidate, MapChange, Quorums, Transition};
 
     /// Three nodes that have used all numbers, just before an epoch with these low bits.
     fn run_out(turn: u16) -> Map {
         let epoch = (3 << 16) + u64::from(turn) - 1;
-        Map { epoch, next_no: u16::MAX, version: HIGHEST_VERSION, ..three().with_log() }
+        Map { epoch, next_no: u16::MAX, ..three().with_log() }
     }
 
     fn admitted(mut map: Map, about: &Candidate) -> (Map, NodeNo) {
@@ -113,7 +111,7 @@ mod tests {
     fn a_node_starts_again_and_again_beyond_the_last_number() {
         let founder = Map::create(7, 0, 1, Quorums { n: 1, w: 1, r: 1 }, candidate(1, 1));
         // The turns of the last counted numbers come soon after their lives.
-        let mut map = Map { epoch: (1 << 16) + 63_500, next_no: 64_000, version: HIGHEST_VERSION, ..founder };
+        let mut map = Map { epoch: (1 << 16) + 63_500, next_no: 64_000, ..founder };
         let mut given = BTreeMap::new();
         for boot in 1..3000 {
             let no;
@@ -157,13 +155,5 @@ mod tests {
     fn a_number_may_be_given_soon_only_before_its_turn() {
         assert_eq!([7, 8].map(|turn| run_out(turn).may_soon_give(NodeNo(7))), [true, false]);
         assert_eq!([3, 4].map(|no| three().may_soon_give(NodeNo(no))), [false, true]);
-    }
-
-    #[test]
-    fn an_older_program_gets_no_used_number() {
-        let map = Map { version: 7, ..run_out(9) };
-        let admit = |highest| map.after(&MapProposal::Admit { candidate: candidate(4, 1), highest });
-        assert!(admit(7).unwrap_err().to_string().contains("the newer program"));
-        assert!(admit(8).unwrap().member(NodeNo(9)).is_some());
     }
 }

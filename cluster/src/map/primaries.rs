@@ -11,7 +11,7 @@ impl Map {
     #[doc(hidden)]
     #[must_use]
     pub fn with_log(mut self) -> Map {
-        (self.replication, self.version) = (ReplicationMode::Log, self.version.max(super::LOG_VERSION));
+        self.replication = ReplicationMode::Log;
         for shard in 0..self.placements.len() {
             self.placements[shard].primary = self.placements[shard].replicas[0].node;
             self.begin_term(shard);
@@ -49,8 +49,8 @@ impl Map {
         if self.replication == ReplicationMode::Log {
             let chosen = self.choose_primary(&self.placements[shard]);
             // The tag is replaced when the map gets its id.
-            let (tag, placement) = (u32::from(self.has_lineage()), &mut self.placements[shard]);
-            (placement.primary, placement.term_tag) = (chosen.unwrap_or(placement.primary), tag);
+            let placement = &mut self.placements[shard];
+            (placement.primary, placement.term_tag) = (chosen.unwrap_or(placement.primary), 1);
             (placement.epoch, placement.primary_epoch) = (self.epoch, self.epoch);
         }
     }

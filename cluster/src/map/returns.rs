@@ -96,7 +96,7 @@ impl Map {
 mod tests {
     use super::*;
     use crate::map::testing::three;
-    use crate::map::{MapChange, MapProposal, Replica};
+    use crate::map::{MapChange, Replica};
     use crate::recorded::assert_recorded;
 
     fn on_disk() -> Map {
@@ -137,11 +137,11 @@ mod tests {
 
     #[test]
     fn the_number_of_copies_changes_only_under_the_log() {
-        let quorums = on_disk().after(&MapProposal::Replicas(5)).unwrap().quorums;
+        let quorums = on_disk().after(&MapChange::Replicas(5)).unwrap().quorums;
         assert_eq!((quorums.n, quorums.w, quorums.r), (5, 3, 3));
-        assert_eq!(on_disk().after(&MapProposal::Replicas(1)).unwrap().check(), Ok(()));
-        assert!(on_disk().after(&MapProposal::Replicas(8)).is_err());
-        assert!(three().after(&MapProposal::Replicas(3)).is_err());
+        assert_eq!(on_disk().after(&MapChange::Replicas(1)).unwrap().check(), Ok(()));
+        assert!(on_disk().after(&MapChange::Replicas(8)).is_err());
+        assert!(three().after(&MapChange::Replicas(3)).is_err());
     }
 
     #[test]

@@ -18,7 +18,7 @@ use gridkv_engine::hash::{ShardCount, ShardId};
 use gridkv_engine::primary_cores::PrimaryCores;
 use rkyv::{Archive, Deserialize, Serialize};
 
-use super::{LOG_4_VERSION, Map, MapRefusal, Placement, Quorums, Standing, invalid, majority};
+use super::{Map, MapRefusal, Placement, Quorums, Standing, invalid, majority};
 use crate::ids::NodeNo;
 
 /// How far an era is.
@@ -101,9 +101,7 @@ impl Map {
     /// Why this cluster can have no era at present, wherever its primaries are.
     pub fn obstacle_to_eras(&self) -> Option<&'static str> {
         Some(match () {
-            () if !self.has_log() || self.version < LOG_4_VERSION => {
-                "it needs the replicated log and the newest cluster version"
-            }
+            () if !self.has_log() => "it needs the replicated log",
             () if self.following.is_some() => "the cluster follows a server",
             () if self.lacks_copies_for_eras() => "the cluster has more nodes than copies, and fewer than three copies",
             () if self.present().count() < 2 => "the cluster has one node",
@@ -177,7 +175,7 @@ impl Map {
 
     /// Whether nobody has chosen for or against the sequence, and the map could keep a choice.
     pub fn awaits_sequence_choice(&self) -> bool {
-        self.sequence == ClusterSequence::default() && self.version >= LOG_4_VERSION && self.has_log()
+        self.sequence == ClusterSequence::default() && self.has_log()
     }
 
     /// Keeps a choice that is made in this epoch.
@@ -190,11 +188,8 @@ impl Map {
 
     /// The map after this choice.
     pub(super) fn wanting_sequence(&self, is_wanted: bool) -> Result<Map, MapRefusal> {
-        if self.version < LOG_4_VERSION || !self.has_log() {
-            return Err(invalid(
-                "the sequence needs the newest cluster version and the replicated log: run `gridkv-node admin \
-                 upgrade`, and in a leaderless cluster then `gridkv-node admin replication log`",
-            ));
+        if !self.has_log() {
+            return Err(invalid("the sequence needs the replicated log: run `gridkv-node admin replication log`"));
         }
         let mut next = Map { epoch: self.epoch + 1, ..self.clone() };
         next.choose_sequence(is_wanted);
@@ -297,19 +292,19 @@ impl Map {
 mod tests {
     use super::*;
     use crate::map::testing::{candidate, three};
-    use crate::map::{Candidate, HIGHEST_VERSION, MapChange, MapProposal, NodeStorage, ShardStep, Transition};
+    use crate::map::{Candidate, MapChange, NodeStorage, ShardStep, Transition};
 
     /// The map after this transition of some shards.
     fn after_steps(map: &Map, shards: std::ops::Range<u16>, transition: Transition) -> Map {
         let step = |shard: u16| ShardStep { shard, epoch: map.placements[usize::from(shard)].epoch, transition };
-        map.after(&MapChange::Steps(shards.map(step).collect()).into()).unwrap()
+        map.after(&MapChange::Steps(shards.map(step).collect())).unwrap()
     }
 
     /// Three nodes, of which the first is the sequencer.
     fn gathered() -> Map {
-        let mut map = Map { version: HIGHEST_VERSION, ..three().with_log() };
+        let mut map = three().with_log();
         map.placements.iter_mut().for_each(|placement| placement.primary = NodeNo(1));
-        map.after(&MapProposal::Sequence(true)).unwrap()
+        map.after(&MapChange::Sequence(true)).unwrap()
     }
 
     const TO_SECOND: Transition = Transition::First { node: NodeNo(2) };
@@ -322,13 +317,13 @@ mod tests {
         let closed = after_steps(&open, 0..32, TO_SECOND);
         assert_eq!((closed.sequencer(), closed.sequence.stage), (None, EraStage::Closed));
 
-        let cut = MapProposal::Era { era, step: EraStep::Cut { number: 7, shards: vec![3], left_out: Vec::new() } };
+        let cut = MapChange::Era { era, step: EraStep::Cut { number: 7, shards: vec![3], left_out: Vec::new() } };
         let decided = closed.after(&cut).unwrap();
         let renamed = (0..32).filter(|&at| decided.placements[at].term() != closed.placements[at].term());
         assert_eq!((decided.sequence.stage, Vec::from_iter(renamed)), (EraStage::Cut(7), vec![3]));
         assert_eq!(decided.after(&cut), Err(MapRefusal::Stale));
 
-        let end = MapProposal::Era { era, step: EraStep::End(Vec::new()) };
+        let end = MapChange::Era { era, step: EraStep::End(Vec::new()) };
         let next = decided.after(&end).unwrap();
         assert_eq!((next.sequencer(), next.sequence.era), (Some(NodeNo(2)), next.epoch));
         assert_eq!(next.after(&end), Err(MapRefusal::Stale));
@@ -337,23 +332,22 @@ mod tests {
 
     #[test]
     fn an_era_closes_when_it_is_unwanted_or_needs_other_primaries() {
-        let changes =
-            [MapProposal::Sequence(false), MapChange::Admit(candidate(4, 1)).into(), MapChange::Lose(NodeNo(1)).into()];
+        let changes = [MapChange::Sequence(false), MapChange::Admit(candidate(4, 1)), MapChange::Lose(NodeNo(1))];
         for change in changes {
             assert_eq!(gathered().after(&change).unwrap().sequence.stage, EraStage::Closed, "{change:?}");
         }
-        let restarted = gathered().after(&MapChange::Admit(Candidate { cores: 2, ..candidate(3, 2) }).into()).unwrap();
+        let restarted = gathered().after(&MapChange::Admit(Candidate { cores: 2, ..candidate(3, 2) })).unwrap();
         assert_eq!(restarted.sequence, gathered().sequence, "a replica comes and goes within an era");
     }
 
     /// Four nodes in an open era, with the primaries on two of them.
     fn spread() -> Map {
-        let four = after_steps(&gathered(), 1..32, TO_SECOND).after(&MapChange::Admit(candidate(4, 1)).into()).unwrap();
+        let four = after_steps(&gathered(), 1..32, TO_SECOND).after(&MapChange::Admit(candidate(4, 1))).unwrap();
         after_step(&four, EraStep::End(Vec::new()))
     }
 
     fn after_step(map: &Map, step: EraStep) -> Map {
-        map.after(&MapProposal::Era { era: map.sequence.era, step }).unwrap()
+        map.after(&MapChange::Era { era: map.sequence.era, step }).unwrap()
     }
 
     fn after_leaving_out(map: &Map, left_out: Vec<u16>) -> Map {
@@ -378,7 +372,7 @@ mod tests {
         let third = after_step(&after_leaving_out(&second, vec![0]), EraStep::End(vec![5]));
         assert_eq!(third.left_out, [entry, LeftOutShard { shard: 5, era: second.sequence.era, cut: 7 }]);
         let stale = EraStep::Readmit(vec![LeftOutShard { era: 1, ..entry }]);
-        assert_eq!(third.after(&MapProposal::Era { era: third.sequence.era, step: stale }), Err(MapRefusal::Stale));
+        assert_eq!(third.after(&MapChange::Era { era: third.sequence.era, step: stale }), Err(MapRefusal::Stale));
         let returned = after_step(&third, EraStep::Readmit(vec![entry]));
         assert_eq!((returned.sequence.stage, returned.left_out.len()), (EraStage::Closed, 1));
     }
@@ -395,7 +389,7 @@ mod tests {
         let closed = after_steps(&gathered(), 0..1, TO_SECOND);
         assert_eq!(after_steps(&closed, 5..6, Transition::AcceptLoss).sequence.stage, EraStage::Over);
         let step = EraStep::Cut { number: 7, shards: Vec::new(), left_out: Vec::new() };
-        let decided = closed.after(&MapProposal::Era { era: closed.sequence.era, step }).unwrap();
+        let decided = closed.after(&MapChange::Era { era: closed.sequence.era, step }).unwrap();
         assert_eq!(after_steps(&decided, 5..6, Transition::AcceptLoss).sequence.stage, EraStage::Cut(7));
     }
 
@@ -414,7 +408,7 @@ mod tests {
         let next = after_step(&decided, EraStep::End(Vec::new()));
         assert_eq!(after_step(&after_step(&next, EraStep::Close), cut()).losses(), 2);
 
-        let without = |map: Map, no| map.after(&MapChange::Lose(NodeNo(no)).into()).unwrap();
+        let without = |map: Map, no| map.after(&MapChange::Lose(NodeNo(no))).unwrap();
         let alone = [1, 2].into_iter().fold(open, without);
         assert_eq!(after_steps(&alone, 5..6, Transition::AcceptLoss).sequence.stage, EraStage::Over);
     }

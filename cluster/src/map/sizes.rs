@@ -66,8 +66,9 @@ impl Map {
     /// Whether a replica may answer a read at the cluster's own level without asking another one.
     pub(crate) fn reads_alone(&self) -> bool {
         let super::Quorums { n, w, r } = self.quorums;
-        // The programs of earlier versions do so whenever the quorums do not overlap.
-        let may_be_old = if self.version < super::LOG_5_VERSION { r + w <= n } else { self.quorums.allows_old_reads() };
+        // In version 10 it does so whenever the quorums do not overlap.
+        let may_be_old =
+            if self.version < super::HIGHEST_VERSION { r + w <= n } else { self.quorums.allows_old_reads() };
         r == 1 || self.has_log() && may_be_old
     }
 
@@ -87,7 +88,7 @@ impl Map {
 mod tests {
     use crate::ids::NodeNo;
     use crate::map::testing::{candidate, step_all, three};
-    use crate::map::{Map, MapChange, MapProposal, Quorums, Transition};
+    use crate::map::{Map, MapChange, Quorums, Transition};
 
     #[test]
     fn the_log_keeps_data_by_majorities_and_serves_by_the_write_quorum_too() {
@@ -103,7 +104,7 @@ mod tests {
     #[test]
     fn a_set_that_has_yet_to_shrink_keeps_quorums_that_meet() {
         for (before, after) in (1..=7).flat_map(|before| (1..before).map(move |after| (before, after as u8))) {
-            let map = three().with_log().after(&MapProposal::Replicas(after)).unwrap();
+            let map = three().with_log().after(&MapChange::Replicas(after)).unwrap();
             let (w, r) = map.quorums.of(before);
             assert!(w + r > before && !map.answers_early(before), "from {before} to {after} copies: {w}, {r}");
             assert_eq!(map.to_read(before), before / 2 + 1);

@@ -15,7 +15,7 @@
 use gridkv_engine::Millis;
 use rkyv::{Archive, Deserialize, Serialize};
 
-use super::{LOG_VERSION, Map, MapRefusal, NodeStorage, ReplicationMode, Stage, Standing, invalid};
+use super::{Map, MapRefusal, NodeStorage, ReplicationMode, Stage, Standing, invalid};
 use crate::ids::NodeNo;
 
 /// How far a switch is.
@@ -92,10 +92,6 @@ impl Map {
             format!("member {} is switching the cluster already: wait until that has ended", self.switch.by)
         } else if self.present().any(|member| member.about.storage == NodeStorage::Scratch) {
             "the replicated log does not support the backend `lsm-memory`, which a node of this cluster has".into()
-        } else if self.version < LOG_VERSION {
-            format!(
-                "the log needs cluster version {LOG_VERSION}: upgrade all nodes, then run `gridkv-node admin upgrade`"
-            )
         } else if let Some(no) = member(Standing::Away) {
             format!("member {no} has stopped: start it again, or `gridkv-node admin remove {no}`")
         } else if let Some(no) = member(Standing::Draining) {
@@ -176,7 +172,7 @@ pub(crate) mod testing {
 
     /// Three nodes at rest, and then the map of each stage.
     pub(crate) fn stages() -> [Map; 4] {
-        let mut map = Map { version: LOG_VERSION, ..three() };
+        let mut map = three();
         let steps = [None, Some(SwitchStep::Begin(NodeNo(1))), Some(SwitchStep::Pause), Some(SwitchStep::Seal)];
         steps.map(|next| {
             map = next.map_or(map.clone(), |next| step(&map, next).unwrap());
@@ -190,7 +186,7 @@ mod tests {
     use super::testing::{stages, step};
     use super::*;
     use crate::map::MapChange;
-    use crate::map::testing::{candidate, three};
+    use crate::map::testing::candidate;
 
     #[test]
     fn only_a_sealed_map_turns_to_the_log_and_none_turns_back() {
@@ -230,7 +226,6 @@ mod tests {
         let mut on_disk = rest.clone();
         on_disk.members[1].about.storage = NodeStorage::Scratch;
         let refused = [
-            (three(), "admin upgrade"),
             (repair, "member 1 is switching"),
             (on_disk, "lsm-memory"),
             (rest.apply(&MapChange::Drain(NodeNo(2), true)).unwrap(), "member 2 is draining"),

@@ -1,27 +1,32 @@
 //! The cluster version: which formats and messages the members may use, and how an operator raises it.
 //!
-//! A program speaks the versions from [`LEADERLESS_VERSION`] to [`HIGHEST_VERSION`]. The version in the map only rises,
+//! A program speaks the versions from [`OLDEST_VERSION`] to [`HIGHEST_VERSION`]. The version in the map only rises,
 //! and every present life speaks it: no upgrade passes an older program, and none is admitted afterwards.
 //!
-//! Not here: how a node learns what the others speak (`control/versions.rs`).
+//! Not here: how a node learns what the others speak (`control/versions.rs`), and stored maps of older versions
+//! ([`crate::migrations`]).
 
-use super::{Candidate, Map, MapRefusal, Member, invalid};
+use super::{Map, MapRefusal, Member};
 use crate::ids::{NodeId, NodeNo};
 
-/// The first cluster version. It has only the leaderless mode.
-pub const LEADERLESS_VERSION: u16 = 6;
-/// The cluster version that adds the replicated log.
-pub const LOG_VERSION: u16 = 7;
-/// The cluster version that adds to the log's messages and files what 1152e539 cannot read.
-pub const LOG_2_VERSION: u16 = 8;
-/// The cluster version that adds to the log's requests what a99fcc0a cannot run.
-pub const LOG_3_VERSION: u16 = 9;
-/// The cluster version that adds the messages and requests that 34661fe2 does not know.
-pub const LOG_4_VERSION: u16 = 10;
-/// The cluster version that adds the steps and requests that 864bf68e does not know.
-pub const LOG_5_VERSION: u16 = 11;
-/// The highest cluster version that this program speaks.
-pub const HIGHEST_VERSION: u16 = LOG_5_VERSION;
+/// The oldest cluster version that this program speaks.
+pub const OLDEST_VERSION: u16 = 10;
+/// The highest one. It adds staged shares, and further commands that a transaction defers.
+pub const HIGHEST_VERSION: u16 = 11;
+
+/// Checks whether a program that speaks versions up to `highest` may be a member of a cluster with this `version`.
+///
+/// # Errors
+/// The reason, for the log of that program.
+pub(crate) fn check_program(version: u16, highest: u16) -> Result<(), String> {
+    if highest >= version {
+        return Ok(());
+    }
+    Err(format!(
+        "the cluster has version {version}, and this node's program speaks only version {highest}: start the node with \
+         the newer program"
+    ))
+}
 
 impl Map {
     /// The lives whose programs must speak a version before the cluster takes it: the present ones, and the last life
@@ -33,47 +38,19 @@ impl Map {
         self.members.iter().filter(move |member| !member.is_over() || votes(member))
     }
 
-    /// Checks whether a program that speaks versions up to `highest` may be a member.
+    /// The bytes of a map that tells a life that it has ended, if its program speaks only [`OLDEST_VERSION`]. That
+    /// program cannot read this map, and would take itself for a member for ever.
     ///
-    /// # Errors
-    /// The reason, for the log of that program.
-    pub(crate) fn check_program(&self, highest: u16) -> Result<(), String> {
-        if highest >= self.version {
-            return Ok(());
-        }
-        Err(format!(
-            "the cluster has version {}, and this node's program speaks only version {highest}: start the node with \
-             the newer program",
-            self.version
-        ))
-    }
-
-    /// The bytes of a map that tells a life that it has ended, if its program speaks versions only up to `highest`.
-    /// That program cannot read this map, and would take itself for a member for ever.
-    ///
-    /// They lack what newer versions add, so they are no chosen map. They say so in a way that the older program keeps
-    /// when it passes them on: all numbers for lives are used up.
-    pub(crate) fn farewell(&self, highest: u16) -> Vec<u8> {
-        Map { version: highest, next_no: u16::MAX, ..self.clone() }.encode()
+    /// They are no chosen map. They say so in a way that the older program keeps when it passes them on: all numbers
+    /// for lives are used up.
+    pub(crate) fn farewell(&self) -> Vec<u8> {
+        Map { version: OLDEST_VERSION, next_no: u16::MAX, ..self.clone() }.encode()
     }
 
     /// Whether this map, from a program that speaks versions up to `highest`, may be a [`Map::farewell`]. It is none
     /// if it names its sender, the life `boot` of the node `id`, as present: that cluster has really used all numbers.
     pub(crate) fn is_farewell(&self, highest: u16, id: NodeId, boot: u64) -> bool {
         highest < HIGHEST_VERSION && self.reuses_numbers() && self.life_of(id).is_none_or(|m| m.about.boot != boot)
-    }
-
-    /// The map with a new life, whose program speaks versions up to `highest`.
-    pub(super) fn admitting(&self, candidate: &Candidate, highest: u16) -> Result<Map, MapRefusal> {
-        self.check_program(highest).map_err(invalid)?;
-        if self.reuses_numbers() && highest < LOG_2_VERSION {
-            // Its requests would pass for retries of the life that had the number before.
-            return Err(invalid(
-                "the cluster has had 65,534 starts of nodes, the most for this program: start the node with the newer \
-                 program",
-            ));
-        }
-        self.apply(&super::MapChange::Admit(candidate.clone()))
     }
 
     /// The map at [`HIGHEST_VERSION`], which the `confirmed` lives are known to speak.
@@ -88,18 +65,22 @@ impl Map {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::map::testing::{candidate, three};
-    use crate::map::{MapChange, MapProposal, NodeStorage, Quorums};
+    use crate::map::testing::{self, candidate};
+    use crate::map::{Candidate, MapChange, NodeStorage, Quorums};
 
-    fn upgrade(lives: &[u16]) -> MapProposal {
-        MapProposal::Upgrade { confirmed: lives.iter().copied().map(NodeNo).collect() }
+    fn three() -> Map {
+        Map { version: OLDEST_VERSION, ..testing::three() }
+    }
+
+    fn upgrade(lives: &[u16]) -> MapChange {
+        MapChange::Upgrade { confirmed: lives.iter().copied().map(NodeNo).collect() }
     }
 
     #[test]
     fn an_upgrade_changes_only_the_version_and_the_epoch() {
         let (before, after) = (three(), three().after(&upgrade(&[1, 2, 3])).unwrap());
-        assert_eq!((before.version, after.version), (6, HIGHEST_VERSION));
-        assert_eq!(Map { version: 6, epoch: after.epoch - 1, ..after.clone() }, before);
+        assert_eq!((before.version, after.version), (OLDEST_VERSION, HIGHEST_VERSION));
+        assert_eq!(Map { version: OLDEST_VERSION, epoch: after.epoch - 1, ..after.clone() }, before);
         assert_eq!(after.after(&upgrade(&[1, 2, 3])), Err(MapRefusal::Stale));
     }
 
@@ -120,12 +101,10 @@ mod tests {
 
     #[test]
     fn an_admission_that_waited_while_the_cluster_was_upgraded_refuses_an_old_program() {
-        let admit = |highest| MapProposal::Admit { candidate: candidate(4, 1), highest };
-        assert!(three().after(&admit(6)).is_ok());
+        let admit = |highest| MapChange::AdmitAsked { candidate: candidate(4, 1), highest, displaces: None };
+        assert!(three().after(&admit(OLDEST_VERSION)).is_ok());
         let upgraded = three().after(&upgrade(&[1, 2, 3])).unwrap();
-        for highest in LEADERLESS_VERSION..HIGHEST_VERSION {
-            assert!(upgraded.after(&admit(highest)).unwrap_err().to_string().contains("the newer program"));
-        }
+        assert!(upgraded.after(&admit(OLDEST_VERSION)).unwrap_err().to_string().contains("the newer program"));
         assert_eq!(upgraded.after(&admit(HIGHEST_VERSION)).unwrap().version, HIGHEST_VERSION);
     }
 

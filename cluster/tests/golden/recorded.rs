@@ -4,10 +4,24 @@
 
 use std::fmt::Debug;
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-/// The highest cluster version that a release speaks. The name of a file ends with its version.
+/// The highest cluster version that a release speaks. The name of a file ends with the version that brought
+/// its messages.
 const RELEASED_VERSION: u16 = 10;
+
+fn path_of(file: &str) -> PathBuf {
+    let mut folders = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().map(|root| root.join("cluster/tests/golden"));
+    folders.find(|folder| folder.is_dir()).expect("tests run in the repository").join(file)
+}
+
+/// The bytes of each line in `file`.
+#[allow(dead_code, reason = "only the tests of stored maps need it")]
+pub(crate) fn recorded_bytes(file: &str) -> Vec<Vec<u8>> {
+    let byte = |digits: &[u8]| u8::from_str_radix(str::from_utf8(digits).unwrap(), 16).unwrap();
+    let text = fs::read_to_string(path_of(file)).unwrap();
+    text.lines().map(|line| line.as_bytes().chunks(2).map(byte).collect()).collect()
+}
 
 /// Asserts that each sample has the bytes of its line in `file`.
 ///
@@ -15,8 +29,7 @@ const RELEASED_VERSION: u16 = 10;
 /// are added to the file, and the test fails once.
 #[track_caller]
 pub(crate) fn assert_recorded<T: Debug>(file: &str, samples: &[T], write: impl Fn(&T, &mut Vec<u8>)) {
-    let mut folders = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().map(|root| root.join("cluster/tests/golden"));
-    let path = folders.find(|folder| folder.is_dir()).expect("tests run in the repository").join(file);
+    let path = path_of(file);
     let line = |sample| {
         let mut bytes = Vec::new();
         write(sample, &mut bytes);

@@ -1,10 +1,9 @@
-//! A value of each type that cluster version 6 stores or sends, with every variant. This file uses only what the
-//! release a327891 has, which wrote `version-6.txt` from it.
+//! A map and the plain control messages, with every variant.
 
 use gridkv_cluster::control::message::{Body, Envelope, Sender, Ticket};
 use gridkv_cluster::founding::{FoundingHello, Instance};
 use gridkv_cluster::ids::{NodeId, NodeNo};
-use gridkv_cluster::map::{Candidate, Map, Member, NodeStorage, Quorums, Replica, Stage, Standing};
+use gridkv_cluster::map::{Candidate, Map, Member, NodeStorage, OLDEST_VERSION, Quorums, Replica, Stage, Standing};
 use gridkv_cluster::register::{Ballot, RegisterMessage};
 
 const QUORUMS: Quorums = Quorums { n: 3, w: 2, r: 1 };
@@ -38,6 +37,13 @@ pub(crate) fn map() -> Map {
         (placement.stage, placement.joining, placement.leaving) = (stage, Some(NodeNo(2)), Some(NodeNo(3)));
         (placement.epoch, placement.losses) = (33, 2);
     }
+    Map { version: OLDEST_VERSION, ..map }
+}
+
+/// The same with the log, and terms without tags.
+pub(crate) fn logged() -> Map {
+    let mut map = map().with_log();
+    map.placements.iter_mut().for_each(|placement| placement.term_tag = 0);
     map
 }
 
@@ -46,7 +52,7 @@ pub(crate) fn envelope(body: Body) -> Envelope {
     Envelope { sender: Sender { cluster: 77, shards: 256, id, boot, no: NodeNo(2), peer, epoch: 12 }, body }
 }
 
-pub(crate) fn messages() -> Vec<(&'static str, Body)> {
+pub(crate) fn messages() -> Vec<Body> {
     let (ballot, ticket) = (Ballot { counter: 5, node: NodeNo(6), life: 7 }, Ticket { boot: 3, at: 17 });
     let register = |message| Body::Register { to: NodeNo(1), from: NodeNo(2), message };
     let (joiner, instance) = (candidate(2, NodeStorage::UsedDisk), Instance { id: NodeId(9), boot: 10 });
@@ -54,33 +60,21 @@ pub(crate) fn messages() -> Vec<(&'static str, Body)> {
     let hello = FoundingHello { expect: 3, quorums: QUORUMS, sent: 4, heard, term: 5, follows, others: vec![at] };
     let (filled, leaving) = (vec![(1, 2), (3, 4)], Some(false));
     vec![
-        ("prepare", register(RegisterMessage::Prepare { ballot })),
-        ("promise", register(RegisterMessage::Promise { ballot, accepted: Some((ballot, vec![1, 2, 3])) })),
-        ("accept", register(RegisterMessage::Accept { ballot, value: vec![1, 2, 3] })),
-        ("accepted", register(RegisterMessage::Accepted { ballot })),
-        ("ballot refused", register(RegisterMessage::Refused { ballot, promised: Ballot { counter: 8, ..ballot } })),
-        ("gossip", Body::Gossip(vec![4, 5])),
-        ("hello", Body::Hello(hello)),
-        ("join", Body::Join { candidate: joiner, ticket: Some(ticket) }),
-        ("join again", Body::JoinAgain { boot: 4, ticket }),
-        ("refused", Body::Refused { boot: 3, why: "a reason that is not short".into() }),
-        ("taken", Body::Taken { boot: 3, at }),
-        ("map wanted", Body::MapWanted),
-        ("chosen map", Body::Map(vec![6, 7, 8])),
-        ("status", Body::Status { adopted: 4, filled, quarantined: true, leaving, is_full: true }),
-        ("clock asked", Body::ClockAsked { sent: 5 }),
-        ("clock told", Body::ClockTold { sent: 5, wall: 1 << 41 }),
+        register(RegisterMessage::Prepare { ballot }),
+        register(RegisterMessage::Promise { ballot, accepted: Some((ballot, vec![1, 2, 3])) }),
+        register(RegisterMessage::Accept { ballot, value: vec![1, 2, 3] }),
+        register(RegisterMessage::Accepted { ballot }),
+        register(RegisterMessage::Refused { ballot, promised: Ballot { counter: 8, ..ballot } }),
+        Body::Gossip(vec![4, 5]),
+        Body::Hello(hello),
+        Body::Join { candidate: joiner, ticket: Some(ticket) },
+        Body::JoinAgain { boot: 4, ticket },
+        Body::Refused { boot: 3, why: "a reason that is not short".into() },
+        Body::Taken { boot: 3, at },
+        Body::MapWanted,
+        Body::Map(vec![6, 7, 8]),
+        Body::Status { adopted: 4, filled, quarantined: true, leaving, is_full: true },
+        Body::ClockAsked { sent: 5 },
+        Body::ClockTold { sent: 5, wall: 1 << 41 },
     ]
-}
-
-/// The name, and the bytes in hexadecimal.
-pub(crate) fn section(name: &str, bytes: &[u8]) -> String {
-    let line = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat() + "\n";
-    format!("{name}:\n{}\n", bytes.chunks(48).map(line).collect::<String>())
-}
-
-/// The text of `version-6.txt`.
-pub(crate) fn version_6() -> String {
-    let messages = messages().into_iter().map(|(name, body)| section(name, &envelope(body).encode()));
-    std::iter::once(section("map", &map().encode())).chain(messages).collect()
 }

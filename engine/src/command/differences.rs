@@ -35,7 +35,7 @@ const DIFFERENCES: &[(&str, &str)] = &[
     ("publish spublish pubsub", "Count the subscribers of the whole cluster. A sharded channel is no key, and every node serves it. See [MESSAGES](MESSAGES.md)."),
     ("subscribe psubscribe ssubscribe unsubscribe punsubscribe sunsubscribe monitor", "Refused in a transaction. `MONITOR` shows the commands of one when they are queued."),
     ("client|tracking client|caching client|getredir client|trackinginfo", "May invalidate [more keys](MESSAGES.md#client-side-caching). `CLIENT TRACKING` is refused in a transaction."),
-    (ONE_SHARD, "Atomic over any keys, also in a cluster. An [older or leaderless one](TRANSACTIONS.md#older-and-leaderless-clusters) needs them in one shard."),
+    (ONE_SHARD, "Atomic over any keys, also in a cluster. A [leaderless one](TRANSACTIONS.md#clusters-without-spanning-transactions) needs them in one shard."),
     ("mget mset msetex del unlink exists touch", "Atomic over any keys, unless they [run in parts](TRANSACTIONS.md#transactions-in-parts). `MSETEX` with `NX` or `XX` never does, like `MSETNX`."),
     ("exec watch", "Atomic over any keys, also in a cluster; [TRANSACTIONS](TRANSACTIONS.md) has the exceptions. `-OOM` comes at `EXEC`, not when a command is queued. A leaderless cluster does not notice that a watched key was created and deleted again."),
     ("eval evalsha eval_ro evalsha_ro script fcall fcall_ro function", "Run on Luau. A script that exceeds its time or memory limit is rolled back; no client gets `-BUSY`. [SCRIPTS](SCRIPTS.md#differences-from-rediss-lua) lists each difference from Redis's Lua; above all, `..` prints numbers in full."),

@@ -157,10 +157,6 @@ pub(crate) fn costs(forecast: &mut CommandForecast, args: &[&[u8]], _: KeyLength
     forecast.work = forecast.made - args[3].len();
 }
 
-pub(crate) fn kind_in(args: &[&[u8]]) -> Option<CollectionKind> {
-    DumpPayload::kind_in(args[3])
-}
-
 pub(crate) fn is_short(args: &[&[u8]]) -> bool {
     args[3].len() <= super::Spec::SHORT_PAYLOAD || DumpPayload::is_plain_string(args[3])
 }

@@ -18,9 +18,6 @@ pub(crate) type ElementWriter = fn(Element<'_>, &mut dyn Reply);
 pub(crate) const NOT_POSITIVE: &str = "ERR value is out of range, must be positive";
 /// Most elements that a step of a scan looks at.
 const MAX_SCANNED: usize = 2048;
-/// A lower cursor is the number of a stop. A higher one is a position itself, as earlier releases give it out; a walk
-/// that has come by such a cursor keeps that form. The stops are so few that hardly a step of theirs ends below this.
-const LEAST_LONG_CURSOR: u64 = 1 << 24;
 /// Picks that may repeat are not bounded by their collection. Their reply has about so many bytes at most.
 const MAX_REPEATED_BYTES: usize = 256 << 20;
 
@@ -106,13 +103,12 @@ pub(crate) fn scan(
 ) -> Result<(), CommandFailure> {
     let cursor = std::str::from_utf8(ctx.args[2]).ok().and_then(|text| text.parse().ok());
     let cursor: u64 = cursor.ok_or(CommandFailure::Text("ERR invalid cursor"))?;
-    let shift = if cursor < LEAST_LONG_CURSOR { BELOW_STOP } else { 0 };
     let (mut found, mut next, mut detail) = (Vec::new(), 0, detail);
     if let Some(view) = ctx.store.collection(ctx.args[1], kind, ctx.now)? {
         let (options, is_bare) = scan_options(kind, &ctx.args[3..])?;
         let pattern = options.pattern.map(GlobPattern::new);
         detail = detail.filter(|_| !is_bare);
-        next = view.scan(cursor << shift, options.count.min(MAX_SCANNED), &mut |element| {
+        next = view.scan(cursor << BELOW_STOP, options.count.min(MAX_SCANNED), &mut |element| {
             let lives = kind != CollectionKind::Hash || element.lives(ctx.now);
             if lives && pattern.as_ref().is_none_or(|pattern| pattern.matches(element.name)) {
                 found.push(element);
@@ -120,7 +116,7 @@ pub(crate) fn scan(
         });
     }
     ctx.out.array(2);
-    ctx.out.bulk(itoa::Buffer::new().format(next >> shift).as_bytes());
+    ctx.out.bulk(itoa::Buffer::new().format(next >> BELOW_STOP).as_bytes());
     ctx.out.array(found.len() * (1 + usize::from(detail.is_some())));
     for element in found {
         ctx.out.bulk(element.name);

@@ -2,7 +2,6 @@
 
 use super::failure::{CommandFailure, CommandResult};
 use super::{CommandContext, ahead, long};
-use crate::collection::CollectionKind;
 use crate::hlc::Clock;
 use crate::store::MirroredChange;
 
@@ -47,11 +46,6 @@ pub(super) fn applyedits(ctx: &mut CommandContext<'_>) -> CommandResult {
     Ok(())
 }
 
-pub(super) fn kind_in(args: &[&[u8]]) -> Option<CollectionKind> {
-    let kinds = args[2..].iter().filter_map(|change| CollectionKind::from_number(*change.first()?));
-    kinds.max_by_key(|kind| kind.cluster_version())
-}
-
 #[cfg(test)]
 mod tests {
     use proptest::collection::vec;
@@ -59,6 +53,7 @@ mod tests {
 
     use super::super::testing::Console;
     use super::*;
+    use crate::collection::CollectionKind;
     use crate::hlc::Hlc;
 
     fn apply(console: &mut Console, kind: CollectionKind, version: u64, edits: &[u8]) -> String {

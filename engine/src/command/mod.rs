@@ -64,7 +64,6 @@ use std::fmt;
 use crate::Millis;
 use crate::database::Database;
 use crate::hot::KeyUse;
-use crate::kind::CollectionKind;
 use crate::reply::Reply;
 use crate::store::Store;
 use crate::types::string;
@@ -78,7 +77,6 @@ pub use keys::accepts_flush;
 pub use property::Property;
 pub use script::{AtomicRole, script_keys};
 pub use sort_patterns::{PatternKey, PatternReader, PatternValueSink};
-pub use table::VERSION_OF_ALL;
 
 /// Index of a command in the table: small, dense, the same in every build of one version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -222,8 +220,6 @@ pub struct Spec {
     forecaster: Option<forecast::Forecaster>,
     is_short: Option<row::OfArguments<bool>>,
     access_of: Option<row::OfArguments<KeyFlags>>,
-    version: (u16, row::OfArguments<Option<&'static str>>),
-    stored_kind: row::OfArguments<Option<CollectionKind>>,
 }
 
 impl Spec {
@@ -325,30 +321,11 @@ impl Spec {
     }
 }
 
-/// The error for a [novelty](Spec::novelty).
-pub fn novelty_refusal((name, needed): (&str, u16)) -> String {
-    format!(
-        "ERR '{name}' needs cluster version {needed}; nothing was done: upgrade all nodes, then run \
-         `gridkv-node admin upgrade`"
-    )
-}
-
 impl Spec {
     /// Whether its reply may show elements of collections, so that the length is not known before.
     #[inline]
     pub fn shows_elements(&self) -> bool {
         self.id.0 >= table::FIRST_OF_TYPES || self.has(Property::IN_PARTS)
-    }
-
-    /// The command, option or type that a cluster of this version lacks, and the version that has it.
-    #[inline]
-    pub fn novelty(&self, args: &[&[u8]], version: u16) -> Option<(&'static str, u16)> {
-        let (needed, name) = self.version;
-        let own = (version < needed).then(|| name(args)).flatten();
-        own.map(|name| (if name.is_empty() { self.name } else { name }, needed)).or_else(|| {
-            let kind = self.accepts(args.len()).then(|| (self.stored_kind)(args))??;
-            (version < kind.cluster_version()).then(|| (kind.name(), kind.cluster_version()))
-        })
     }
 
     /// Whether it only reads the values of the keys that it names, and never waits.

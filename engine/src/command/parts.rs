@@ -61,10 +61,6 @@ pub(super) fn restore_part(ctx: &mut CommandContext<'_>) -> CommandResult {
     Ok(())
 }
 
-pub(super) fn kind_in(args: &[&[u8]]) -> Option<CollectionKind> {
-    CollectionKind::from_number(*args[3..].iter().find_map(|bytes| bytes.first())?)
-}
-
 fn extend(ctx: &mut CommandContext<'_>, kind: CollectionKind, elements: &[Element<'_>]) -> Result<(), StoreError> {
     let mut writer = ctx.store.write_collection(ctx.args[1], kind, Growth::of(&ctx.args[3..]), ctx.now)?;
     elements.iter().for_each(|element| _ = writer.put(*element));

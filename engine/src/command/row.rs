@@ -22,7 +22,6 @@
 use super::forecast::{Forecaster, ValueEffect};
 use super::replay::ReplayRule;
 use super::{Categories, CommandFunction, CommandId, Flags, KeyFlags, KeyLayout, Property, Route, Spec};
-use crate::kind::CollectionKind;
 
 pub(super) type OfArguments<T> = fn(&[&[u8]]) -> T;
 
@@ -96,8 +95,6 @@ pub(crate) const fn row(
         forecaster: None,
         is_short: None,
         access_of: None,
-        version: (0, |_| None),
-        stored_kind: |_| None,
         properties: Property::of(""),
     }
 }
@@ -132,21 +129,5 @@ impl Spec {
     /// What a command with `variable_flags` does to its key.
     pub(crate) const fn accesses(self, flags: OfArguments<KeyFlags>) -> Spec {
         Spec { access_of: Some(flags), ..self }
-    }
-
-    /// The cluster version from which all nodes know it.
-    pub(crate) const fn needs(self, version: u16) -> Spec {
-        self.option_needs(version, |_| Some(""))
-    }
-
-    /// The same for an option, which the function finds and names.
-    pub(crate) const fn option_needs(self, version: u16, find: OfArguments<Option<&'static str>>) -> Spec {
-        Spec { version: (version, find), ..self }
-    }
-
-    /// For a command that stores a collection of any kind: the newest kind that its arguments name. It needs the
-    /// cluster version of that kind.
-    pub(crate) const fn stores(self, stored_kind: OfArguments<Option<CollectionKind>>) -> Spec {
-        Spec { stored_kind, ..self }
     }
 }

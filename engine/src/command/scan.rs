@@ -6,9 +6,6 @@
 //! back unchanged. The node goes from core to core, and passes on what is left of the step. A request with cursor 0
 //! starts a scan; a reply with cursor 0 ends it.
 //!
-//! A **long cursor** is a higher number: the first 53 bits of a position. Earlier releases give out only those. They
-//! take the number of a stop for a position near the beginning, so they repeat keys, and miss none.
-//!
 //! A client's COUNT is a wish. A step looks at [`MAX_COUNT`] keys at most, even if few match, so that it never
 //! blocks a core for long. Keys of other databases lie between the wanted ones: a step looks at more keys where
 //! the wanted ones are few.
@@ -16,7 +13,7 @@
 use super::{glob, number};
 use crate::Millis;
 use crate::database::Database;
-use crate::hash::{BELOW_LONG_CURSOR, KeyHash};
+use crate::hash::KeyHash;
 use crate::store::{Store, ValueType};
 
 /// Keys that a step looks at by default.
@@ -90,21 +87,11 @@ impl<'a> ScanOptions<'a> {
 /// The position of a client's cursor.
 ///
 /// # Errors
-/// Redis's error text, unless the cursor is a number from 0 to 2⁵³ − 1 in decimal digits.
+/// Redis's error text, unless the cursor is a number from 0 to 2³² − 1 in decimal digits.
 pub fn parse_cursor(text: &[u8]) -> Result<KeyHash, &'static str> {
     let digits = text.first().is_some_and(u8::is_ascii_digit);
     let number = std::str::from_utf8(text).ok().filter(|_| digits).and_then(|text| text.parse().ok());
     number.and_then(KeyHash::of_cursor).ok_or("ERR invalid cursor")
-}
-
-/// The position of a long cursor; `None` if the number has more than 53 bits.
-pub fn of_long_cursor(number: u64) -> Option<KeyHash> {
-    number.checked_mul(1 << BELOW_LONG_CURSOR).map(KeyHash)
-}
-
-/// The long cursor of a position.
-pub fn long_cursor(position: KeyHash) -> u64 {
-    position.0 >> BELOW_LONG_CURSOR
 }
 
 /// The cursor for the next position; `None` is the end.
@@ -204,14 +191,9 @@ mod tests {
         for number in [0, 1, 42 << 20, (1 << 32) - 1] {
             let position = parse_cursor(number.to_string().as_bytes()).unwrap();
             assert_eq!((position, cursor(Some(position))), (KeyHash(number << 32), number));
-            assert!(of_long_cursor(number) <= Some(position), "an earlier release skips nothing");
-        }
-        for long in [1 << 32, 42 << 40, (1 << 53) - 1] {
-            assert_eq!(parse_cursor(long.to_string().as_bytes()), Ok(KeyHash(long << 11)));
-            assert_eq!(KeyHash::of_cursor(KeyHash(long << 11).cursor()), Some(KeyHash(long << 11)));
         }
         assert_eq!(cursor(None), 0);
-        for text in ["", "x", "-1", "+1", " 1", "1 ", "1.0", "9007199254740992", "18446744073709551616", "\u{661}"] {
+        for text in ["", "x", "-1", "+1", " 1", "1 ", "1.0", "4294967296", "18446744073709551616", "\u{661}"] {
             assert_eq!(parse_cursor(text.as_bytes()), Err("ERR invalid cursor"), "{text}");
         }
     }

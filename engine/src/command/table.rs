@@ -75,20 +75,6 @@ const COUNT: usize = {
 pub(super) static SPECS: [Spec; COUNT] = number(LISTS)[0];
 pub(super) static SUBCOMMANDS: [Spec; COUNT] = number(LISTS)[1];
 
-/// The cluster version from which all nodes know all commands and options.
-pub const VERSION_OF_ALL: u16 = {
-    let (mut newest, mut rest) = (0, SPECS.as_slice());
-    while let [Spec { version: (version, _), .. }, later @ ..] = rest {
-        (newest, rest) = (if *version > newest { *version } else { newest }, later);
-    }
-    let mut kinds = crate::kind::CollectionKind::EVERY;
-    while let [kind, later @ ..] = kinds {
-        assert!(kind.description().cluster_version <= newest, "the rows of a type need its cluster version");
-        kinds = later;
-    }
-    newest
-};
-
 #[rustfmt::skip]
 const ROWS: &[Spec] = &commands! {
     // Connection.
@@ -211,8 +197,7 @@ const ROWS: &[Spec] = &commands! {
     144 "move" 3 "write fast" (1 2 1 "RW access update") "keyspace" {"other_database fills sliced"} Shard, Some(keys::shift), writes("g:move_to", Carry, Rewritten(keys::replay_move)); "generic" "1.0.0" "O(N) with the length of the value" "Moves a key to another database."
     145 "dump" 2 "readonly" (1 1 1 "RO access") "keyspace" ["varies"] {"shows_values timed in_parts"} Key, Some(dump::dump); "generic" "2.6.0" "O(N) with the length of the value" "A value in the format of Redis's files, for RESTORE."
     146 "restore" -4 "write denyoom" (1 1 1 "OW update") "keyspace dangerous" {"fills sliced timed payload ttl_argument"} Key, Some(dump::restore),
-        writes("g:restore", Replace, Rewritten(dump::replay)) costs(dump::costs) short_if(dump::is_short)
-        stores(dump::kind_in); "generic" "2.6.0" "O(N) with the length of the value" "Sets a key to what DUMP has given, here or at a Redis."
+        writes("g:restore", Replace, Rewritten(dump::replay)) costs(dump::costs) short_if(dump::is_short); "generic" "2.6.0" "O(N) with the length of the value" "Sets a key to what DUMP has given, here or at a Redis."
     147 "randomkey" 1 "readonly" (0 0 0) "keyspace" [">all_shards <special varies"] {"all_shards"} Node, None; "generic" "1.0.0" "O(1)" "Some key of the database."
     148 "keys" 2 "readonly" (0 0 0) "keyspace dangerous" [">all_shards unordered"] {"all_shards scans"} Every(Concat), Some(keys::keys); "generic" "1.0.0" "O(N) with N keys" "All keys of the database that match a pattern."
     149 "scan" -2 "readonly" (0 0 0) "keyspace" ["varies >special <special"] {"all_shards"} Node, None; "generic" "2.8.0" "O(1) for a step; O(N) with N keys for all" "Keys of the database, step by step."
@@ -251,11 +236,11 @@ const ROWS: &[Spec] = &commands! {
     // Values in parts.
     279 "dumppart" 3 "readonly" (1 1 1 "RO access") "keyspace" Key, Some(parts::dump_part); "generic" "7.2.0" "O(log N)" "A part of a value of any size, for gridkv-node export."
     280 "restorepart" -4 "write denyoom" (1 1 1 "RW access update") "keyspace dangerous" Key, Some(parts::restore_part),
-        writes("", Update, Unsent) stores(parts::kind_in); "generic" "7.2.0" "O(log N) for each element" "Writes a part of a collection, for gridkv-node import."
+        writes("", Update, Unsent); "generic" "7.2.0" "O(log N) for each element" "Writes a part of a collection, for gridkv-node import."
 
     // Mirrors and exports.
     306 "applyedits" -3 "write" (1 1 1 "RW access update") "keyspace dangerous" {"sliced payload"} Key, Some(super::mirror::applyedits),
-        writes("", Update, Unsent) stores(super::mirror::kind_in)
+        writes("", Update, Unsent)
         short_if(|args| args.iter().map(|arg| arg.len()).sum::<usize>() <= Spec::SHORT_PAYLOAD); "generic" "7.2.0" "O(log N) for each edit" "Writes changes of a collection to a mirror, for the Rust library."
     307 "scancluster" 1 "noscript loading stale" (0 0 0) "connection" Session, None; "connection" "7.2.0" "O(1)" "Lets the scans of this connection cover the whole cluster."
 
@@ -327,8 +312,7 @@ const ROWS: &[Spec] = &commands! {
     374 "swapdb" 3 "write fast" (0 0 0) "keyspace dangerous" {"all_shards coordinated"} Node, None; "server" "4.0.0" "O(N) with N keys" "Exchanges the keys of two databases."
     375 "save" 1 "admin noscript no_async_loading no_multi" (0 0 0) "" {"audited"} Node, None; "server" "1.0.0" "O(N) with N keys" "Has each core take a snapshot, and waits for that."
     376 "restore-asking" -4 "write denyoom asking" (1 1 1 "OW update") "keyspace dangerous" {"fills sliced timed payload ttl_argument"} Key, Some(dump::restore),
-        writes("g:restore", Replace, Rewritten(dump::replay)) costs(dump::costs) short_if(dump::is_short)
-        stores(dump::kind_in) needs(8); "server" "3.0.0" "O(N) with the length of the value" "RESTORE, as MIGRATE of a Redis Cluster sends it."
+        writes("g:restore", Replace, Rewritten(dump::replay)) costs(dump::costs) short_if(dump::is_short); "server" "3.0.0" "O(N) with the length of the value" "RESTORE, as MIGRATE of a Redis Cluster sends it."
 
     377 "sentinel|primaries" 2 "noscript loading stale" (0 0 0) "connection" {"deferred of_sentinel"} Node, None; "sentinel" "8.0.0" "O(N) with N nodes" "The same as MASTERS."
     378 "sentinel|primary" 3 "noscript loading stale" (0 0 0) "connection" {"deferred of_sentinel"} Node, None; "sentinel" "8.0.0" "O(N) with N nodes" "The same as MASTER."

@@ -95,11 +95,6 @@ impl<'a> DumpPayload<'a> {
         DumpPayload::unchecked(bytes)
     }
 
-    /// The kind of collection that these bytes claim to have.
-    pub(crate) fn kind_in(bytes: &[u8]) -> Option<CollectionKind> {
-        DumpPayload::unchecked(bytes)?.kind()
-    }
-
     fn unchecked(bytes: &'a [u8]) -> Option<DumpPayload<'a>> {
         let (summed, _) = bytes.split_last_chunk::<8>()?;
         let (mut value, version) = summed.split_last_chunk()?;

@@ -214,8 +214,7 @@ pub enum StoreError {
     /// A collection was to be written in a leaderless cluster.
     #[error(
         "ERR a leaderless cluster stores strings only, because its replicas exchange whole values; run `gridkv-node \
-         admin upgrade`, then `gridkv-node admin replication log`; if it is on disk, import its backup into a new \
-         cluster"
+         admin replication log`; if it is on disk, import its backup into a new cluster"
     )]
     ClusterHasOnlyStrings,
     /// The collection would get too many elements.

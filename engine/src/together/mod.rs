@@ -244,7 +244,7 @@ impl TogetherRules {
 }
 
 /// The last sentence of a `CROSSSLOT` error.
-const ANY_KEYS: &str = "A cluster with the replicated log takes any keys after gridkv-node admin upgrade";
+const ANY_KEYS: &str = "A cluster with the replicated log takes any keys";
 
 /// The error for two inner keys that must be in one shard and are not. It names a rule that would join them.
 #[cold]

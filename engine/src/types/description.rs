@@ -15,8 +15,6 @@ pub(crate) struct TypeDescription {
     pub(crate) group_and_category: Option<(&'static str, &'static str)>,
     /// The name and the version of the module that has it in Redis.
     pub(crate) module: Option<(&'static str, u32)>,
-    /// The cluster version from which all nodes know it.
-    pub(crate) cluster_version: u16,
     /// Whether its elements are no public format. Readers of the change feed then get whole values.
     pub(crate) has_private_elements: bool,
     /// Its form in RDB files and in `DUMP`, if a module of Redis has it. Without one its elements are written under a
@@ -30,18 +28,13 @@ impl TypeDescription {
         encoding: None,
         group_and_category: None,
         module: None,
-        cluster_version: 0,
         has_private_elements: false,
         rdb: None,
     };
 
-    /// A type that comes with cluster version 10.
-    pub(crate) const NEW: TypeDescription = TypeDescription {
-        encoding: Some("raw"),
-        cluster_version: 10,
-        has_private_elements: true,
-        ..TypeDescription::CLASSIC
-    };
+    /// A type that a module of Redis has, or none.
+    pub(crate) const NEW: TypeDescription =
+        TypeDescription { encoding: Some("raw"), has_private_elements: true, ..TypeDescription::CLASSIC };
 }
 
 macro_rules! with_their_descriptions {
@@ -61,11 +54,6 @@ impl CollectionKind {
     /// The name and the version that `MODULE LIST` shows for it; `None` if Redis has it without a module.
     pub fn module(self) -> Option<(&'static str, u32)> {
         self.description().module
-    }
-
-    /// The cluster version from which all nodes know it; 0 if all that have collections do.
-    pub fn cluster_version(self) -> u16 {
-        self.description().cluster_version
     }
 
     /// Whether its elements are no public format, so that readers of the change feed must get whole values.

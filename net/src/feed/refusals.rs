@@ -26,8 +26,6 @@ pub enum FeedRefusal {
     NoSuchCommand,
     /// It holds no collections.
     StringsOnly,
-    /// Its cluster must be upgraded first.
-    NeedsUpgrade,
     /// The value is longer than it takes.
     ValueTooLong,
     /// A Bloom filter that cannot grow is full.
@@ -60,7 +58,6 @@ impl FeedRefusal {
             _ if is_taken && text.starts_with("ERR Library ") => FeedRefusal::LibraryTaken,
             _ if text.starts_with("ERR unknown command") || text.contains(" no scripts") => FeedRefusal::NoSuchCommand,
             _ if text.contains(" stores strings only") => FeedRefusal::StringsOnly,
-            _ if text.contains(" needs cluster version ") => FeedRefusal::NeedsUpgrade,
             _ if OF_THE_COMMAND.iter().any(|start| text.starts_with(start)) => FeedRefusal::OfCommand,
             code => FeedRefusal::Other(code),
         }

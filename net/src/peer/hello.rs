@@ -11,8 +11,7 @@
 //! a Welcome. Magic and version have the same position in all versions, so that a node with another version gets a
 //! useful error. A Refuse is a text.
 //!
-//! `highest` is the highest cluster version that the program speaks. A program that speaks only 6 sends zero there, and
-//! ignores what it gets. The same holds for `rules`, so both ends of a link compare them.
+//! `highest` is the highest cluster version that the program speaks. Both ends of a link compare their `rules`.
 //!
 //! Pure. The owner of the links decides which peers are accepted.
 
@@ -21,7 +20,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use rkyv::rancor::Failure;
 use rkyv::{Archive, Serialize};
 
-/// This node's protocol version. Links are only possible between equal versions.
+/// The version of the greeting and the frames, which is no cluster version. Both ends of a link have the same.
 pub const PROTOCOL: u16 = 6;
 /// `gridlink` in ASCII.
 const MAGIC: u64 = u64::from_le_bytes(*b"gridlink");
@@ -47,7 +46,7 @@ pub struct PeerIdentity {
     pub cores: u16,
     /// The address on which it listens for links.
     pub peer: SocketAddr,
-    /// The highest cluster version that its program speaks; at least [`PROTOCOL`].
+    /// The highest cluster version that its program speaks.
     pub highest: u16,
     /// The digest of its setting `together`; 0 without rules.
     pub rules: u64,
@@ -158,7 +157,7 @@ impl Hello {
             shards: wire.shards.to_native(),
             cores: wire.cores.to_native(),
             peer: SocketAddr::new(ip, wire.port.to_native()),
-            highest: wire.highest.to_native().max(PROTOCOL),
+            highest: wire.highest.to_native(),
             rules: wire.rules.to_native(),
         };
         if from.cores == 0 || from.shards == 0 {
@@ -208,14 +207,6 @@ mod tests {
         for peer in ["10.1.2.3:7000", "[fe80::1]:7000"] {
             assert_eq!(Hello::decode(&aligned(&hello(peer).encode())), Ok(hello(peer)));
         }
-    }
-
-    #[test]
-    fn the_highest_version_lies_where_a_program_of_version_6_sends_zeros() {
-        let mut bytes = aligned(&hello("10.1.2.3:1").encode());
-        assert_eq!((&bytes[8..10], &bytes[22..24]), (&[6, 0][..], &[7, 0][..]));
-        bytes[22] = 0;
-        assert_eq!(Hello::decode(&bytes).map(|hello| hello.from.highest), Ok(6));
     }
 
     #[test]

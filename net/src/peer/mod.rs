@@ -53,6 +53,7 @@ mod moving;
 mod renewal;
 #[cfg(test)]
 mod tests;
+mod visit;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -64,6 +65,7 @@ use std::time::Duration;
 pub use frame::{ALIGN, FrameReader, FrameWriter, LinkFrameError, LinkFrameKind, frame_len};
 pub use hello::{HELLO_LEN, Hello, HelloError, PROTOCOL, PeerIdentity, REFUSE_LEN};
 pub use moving::LinkCarrier;
+pub use visit::ask_identity;
 
 use gridkv_engine::hot::splitmix;
 use moving::{ChosenTransport, LinkMove, LinkRoute};
@@ -368,7 +370,7 @@ impl PeerIdentity {
         }
         if self.rules != other.rules {
             let why = "the nodes differ in --together: start the new one with the rules that CONFIG GET together shows \
-                       on the others, and with a program that has this setting; other rules need a new cluster";
+                       on the others; other rules need a new cluster";
             return Err(why.to_owned());
         }
         Ok(())

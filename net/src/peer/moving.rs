@@ -33,8 +33,6 @@ use super::{
 use crate::ring::RingPort;
 use crate::transport::{HostedTransport, PipeEvent, PipeId, Tcp, TransportFactory, TransportSetup};
 
-/// Programs that speak this cluster version know the Offer. Older ones would end the link.
-const OFFERS_SINCE: u16 = 7;
 const TICKET_LEN: usize = 16;
 /// The answer to a ticket.
 const PAIRED: &[u8] = &[1];
@@ -233,8 +231,7 @@ impl Links {
         let link = self.get_mut(id).expect("the caller has just found it");
         let (mut stage, mut ticket) = (MoveStage::Unoffered, [0; TICKET_LEN]);
         if link.target.is_none() {
-            let is_understood = link.peer.is_some_and(|peer| peer.highest >= OFFERS_SINCE);
-            if !is_understood || SystemRandom::new().fill(&mut ticket).is_err() {
+            if SystemRandom::new().fill(&mut ticket).is_err() {
                 return;
             }
             let offer = [&ticket[..], &local_port.to_le_bytes(), name.as_bytes()].concat();

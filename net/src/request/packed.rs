@@ -40,8 +40,7 @@ pub enum WatchedState {
         /// How often the shard had lost its data, in 16 bits.
         losses: u16,
     },
-    /// The key counts as unchanged if the permit with this token holds. A program before 0.1.2 reads this as a version
-    /// that no key has, and so answers that the key has changed.
+    /// The key counts as unchanged if the permit with this token holds.
     Permit(PermitStep, u64),
 }
 

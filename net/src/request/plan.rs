@@ -49,8 +49,8 @@ impl PartsCause {
                 "ERR '{}' cannot run in one step with a transaction; nothing was done: send it outside MULTI",
                 name.replace('|', " ")
             ),
-            PartsCause::Shards => "ERR this cluster runs one step only within one shard, because it follows a server, \
-                has a custom backend or lacks cluster version 8; nothing was done: send a command for each key \
+            PartsCause::Shards => "ERR this cluster runs one step only within one shard, because it follows a server \
+                or has a custom backend; nothing was done: send a command for each key \
                 outside MULTI, give the keys one hash tag, or set refuse-parts to no"
                 .into(),
         }

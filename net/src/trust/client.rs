@@ -12,7 +12,7 @@ use rustls::{ClientConfig, ClientConnection, StreamOwned};
 
 use super::authorities::{ServerKind, TrustedAuthorities};
 use super::fault::certificate_fault;
-use super::{TlsKeySet, TrustError, cryptography, identity, internal};
+use super::{ClusterSecret, TlsKeySet, TrustError, cryptography, identity, internal};
 
 /// The servers that a tool trusts.
 #[derive(Clone)]
@@ -43,6 +43,11 @@ impl TrustedServers {
     /// As [`TrustedServers::new`]; or the certificate and its key cannot be used.
     pub fn with_certificate(pem: &[u8], certificate: &[u8], key: &[u8]) -> Result<TrustedServers, TrustError> {
         TrustedServers::made(pem, Some((certificate, key)), ServerKind::Node)
+    }
+
+    /// Trusts the peer ports of the nodes that have this secret, and proves it to them.
+    pub(crate) fn of_members(secret: &ClusterSecret) -> Result<TrustedServers, TrustError> {
+        Ok(TrustedServers(secret.link_keys()?.client.expect("nodes dial each other")))
     }
 
     fn made(pem: &[u8], own: Option<(&[u8], &[u8])>, kind: ServerKind) -> Result<TrustedServers, TrustError> {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use gridkv_cluster::ids::NodeNo;
 use gridkv_cluster::log::LogShards;
-use gridkv_cluster::map::{LOG_2_VERSION, LOG_4_VERSION, Map, ReplicationMode};
+use gridkv_cluster::map::{Map, ReplicationMode};
 use gridkv_engine::Millis;
 use gridkv_engine::hash::{Keyspace, ShardId};
 use gridkv_engine::store::{Store, StoreConfig};
@@ -23,14 +23,9 @@ const ROOM_MS: Millis = 200;
 const HAS_COLLECTIONS: &str = "its data has collections, and its leaderless cluster stores strings only: put the node's \
                                own data back, or send this data to a cluster with the log by `gridkv-node import`";
 
-/// Whether the cluster runs work over several shards as one transaction.
-fn may_span(map: &Map) -> bool {
-    map.has_log() && map.version >= LOG_2_VERSION
-}
-
 /// Whether another node may lock keys, even one that has no shard. A node that is alone would not look at that.
 pub(crate) fn may_be_locked(map: &Map) -> bool {
-    may_span(map) && map.present().count() > 1
+    map.has_log() && map.present().count() > 1
 }
 
 impl ClusterPart {
@@ -76,8 +71,7 @@ impl ClusterPart {
                 if state.store.keyspace() != keyspace {
                     self.reseed(state, keyspace)?;
                 }
-                owners
-                    .set_spans(may_span(&map) && map.following.is_none() && state.store.entries().holds_collections());
+                owners.set_spans(map.has_log() && map.following.is_none() && state.store.entries().holds_collections());
                 owners.set_sequenced(map.keeps_sequence());
                 if !state.store.set_leaderless(!map.has_log()) {
                     return Err(Error::Failed(HAS_COLLECTIONS));
@@ -153,13 +147,7 @@ impl ClusterPart {
         }
         state.settings.copies = usize::from(map.quorums.n).min(map.present().count());
         (state.settings.has_log, state.settings.is_leaderless) = (map.has_log(), !map.has_log());
-        state.settings.may_be_busy = map.version >= LOG_2_VERSION;
-        let had_16 = std::mem::replace(&mut state.settings.cluster_version, map.version) < LOG_4_VERSION;
-        if !had_16 && state.settings.databases() < state.settings.config.limits.databases && state.mesh.here().0 == 0 {
-            let hint = "when all nodes have this program, run `gridkv-node admin upgrade`";
-            tracing::warn!(version = map.version, hint, "a cluster of this version has only 16 databases");
-        }
-        let databases = if map.version < LOG_4_VERSION { 0 } else { usize::from(map.databases) };
+        let databases = usize::from(map.databases);
         let is_news = std::mem::replace(&mut state.settings.databases_of_cluster, databases) != databases;
         if is_news && databases > state.settings.config.limits.databases && state.mesh.here().0 == 0 {
             tracing::warn!("the cluster has {databases} databases, and so has this node, whose setting is lower");

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use gridkv_cluster::ids::{NodeId, NodeNo};
 use gridkv_cluster::leaderless::wire::{Ask, Message, Why};
 use gridkv_cluster::log::{is_log_message, shard_of_message};
-use gridkv_cluster::map::{LOG_3_VERSION, LOG_4_VERSION, LOG_VERSION, Member};
+use gridkv_cluster::map::Member;
 use gridkv_cluster::outbox::{Class, Send};
 use gridkv_engine::hash::ShardId;
 use gridkv_net::peer::{Hello, LinkId, Links, PeerIdentity, Priority, SendError};
@@ -42,9 +42,8 @@ impl ClusterPart {
     /// Handles a message that has come on a link.
     #[inline]
     pub(crate) fn on_frame(&mut self, state: &mut CoreState, links: &Links, link: LinkId, bytes: &[u8]) {
-        let Some((from, peer)) = links.peer(link).and_then(|peer| Some((self.life_of(&peer)?, peer))) else { return };
+        let Some(from) = links.peer(link).and_then(|peer| self.life_of(&peer)) else { return };
         if from < self.shards.view().me
-            && peer.highest >= LOG_3_VERSION
             && let Some(shard) = shard_of_message(bytes)
         {
             self.routes.share(link, (from, shard), self.identity.boot);
@@ -154,17 +153,14 @@ impl ClusterPart {
         }
     }
 
-    /// On the first core: tells the broker which nodes it reaches, after a change of the map or of a link. The program
-    /// of a release knows no letters, and gets none.
+    /// On the first core: tells the broker which nodes it reaches, after a change of the map or of a link.
     pub(crate) fn follow_brokers(&mut self, state: &mut CoreState, links: &Links, ended: Option<(LinkId, LinkEnding)>) {
         if state.mesh.here().0 != 0 {
             return;
         }
         let (view, (ended, ending)) = (self.shards.view(), ended.unzip());
-        let (link_to, version) = (|node| self.routes.link(node, ShardId(0)), |link| Some(links.peer(link)?.highest));
-        let others = view.map.present().map(|member| member.no).filter(|no| *no != view.me);
-        let others =
-            Vec::from_iter(others.filter(|no| link_to(*no).and_then(version).is_none_or(|it| it >= LOG_VERSION)));
+        let link_to = |node| self.routes.link(node, ShardId(0));
+        let others = Vec::from_iter(view.map.present().map(|member| member.no).filter(|no| *no != view.me));
         let mut reached = BTreeMap::from_iter(others.iter().filter_map(|no| Some((*no, link_to(*no)?))));
         // A node that has left the map still publishes for its last clients.
         for (&node, &link) in &self.routes.brokers {
@@ -175,15 +171,14 @@ impl ClusterPart {
         reached.retain(|_, link| Some(*link) != ended && links.is_up(*link));
         let (messages, now) = (&mut state.messages, state.now);
         messages.set_isolated(self.is_isolated);
-        messages.share_tickets(view.map.version >= LOG_3_VERSION);
         if view.me != NodeNo(0) {
             messages.on_members(now, view.me.0, &others.iter().map(|no| no.0).collect());
         }
         for (node, _) in self.routes.brokers.iter().filter(|(node, link)| reached.get(node) != Some(link)) {
             messages.on_link_down(now, node.0, ending.unwrap_or(LinkEnding::Closed));
         }
-        for (node, link) in reached.iter().filter(|(node, link)| self.routes.brokers.get(node) != Some(link)) {
-            messages.on_link_up(now, node.0, version(*link) >= Some(LOG_4_VERSION));
+        for (node, _) in reached.iter().filter(|(node, link)| self.routes.brokers.get(node) != Some(link)) {
+            messages.on_link_up(now, node.0);
         }
         self.routes.brokers = reached;
     }
@@ -198,7 +193,6 @@ impl ClusterPart {
                 self.follow_brokers(state, links, None);
             }
         }
-        state.messages.share_tickets(self.shards.view().map.version >= LOG_3_VERSION);
         state.messages.send_frames(|node, frame| {
             let link = self.routes.brokers.get(&NodeNo(node));
             link.is_none_or(|link| !matches!(links.send(*link, Priority::Background, frame), Err(SendError::Full)))

@@ -45,7 +45,6 @@ use super::held::{self, HeldRequest, HeldRequests, LineErrand, RequestTicket};
 use super::lent_steps::LentSteps;
 use super::long_reads::LongReads;
 use super::memory::{MissingRoom, RequestMemory, SHORT_NEED, VALUE_COPIES};
-use super::novelties;
 use super::plan::{self, CROSS_SLOT, CommandClass};
 use super::replies::{AskedRequest, abridged};
 use super::returned_reads::ReturnedReads;
@@ -334,8 +333,7 @@ impl DirectRequests {
             }
             // Linearizable whatever the quorums are, so that its position in the log outlasts a failover.
             Request::Version(_) => plain(RequestKind::Read, Level::All, nothing),
-            Request::Exec(packed, _) => novelties::check(lent.shards.view().map.version, request)
-                .and_then(|()| enter_transaction(lent, &head, packed)),
+            Request::Exec(packed, _) => enter_transaction(lent, &head, packed),
             Request::Command(spec, args, _) => {
                 if spec.name == "object|freq"
                     && let Some(bytes) = &own_uses(lent, request)
@@ -347,8 +345,7 @@ impl DirectRequests {
                     );
                     return;
                 }
-                novelties::check(lent.shards.view().map.version, request)
-                    .and_then(|()| enter_command(lent, &head, spec, args))
+                enter_command(lent, &head, spec, args)
             }
         };
         if let Err(text) = entrance.and_then(|entrance| self.enter(lent, (head, request, origin), entrance)) {

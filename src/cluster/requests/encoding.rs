@@ -8,11 +8,11 @@
 //!               command                each argument: u32 length, bytes
 //!               transaction            packed, as in a frame
 //!               order, scan, feed      the bytes of that `ShardOrder`
-//!               search                 the same; its tag is that of a scan with the protocol 1; from version 10 on
+//!               search                 the same; its tag is that of a scan with the protocol 1
 //!               share                  a `ShareRequest`, whose reply has its own form
-//!               run                    as in `runs/bytes.rs`; from version 10 on
+//!               run                    as in `runs/bytes.rs`
 //!               stamped                u64 version of the layout by which its keys are named, then any other request
-//!               signed                 u64 author, then any other request, also a stamped one; from version 9 on
+//!               signed                 u64 author, then any other request, also a stamped one
 //!
 //!   reply     bytes │ [number] │ [u32 hits, u32 misses] │ u8 tag: status (3 bits), forms of the two (2 each)
 //! ```
@@ -104,7 +104,7 @@ pub(super) fn time_of(request: &[u8], now: Millis) -> Millis {
     if unstamped(request).1.first().is_some_and(|tag| tag & OF_FOLLOWED != 0) { 0 } else { now }
 }
 
-/// What stands before a request whose keys are named by this layout. Without one that is nothing, as in all releases.
+/// What stands before a request whose keys are named by this layout. Without one that is nothing.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LayoutStamp([u8; STAMP_LEN]);
 

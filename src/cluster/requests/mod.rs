@@ -23,7 +23,6 @@
 //! | `encoding` | its bytes and those of its reply, in the log |
 //! | `ending` | what its end needs, whatever its kind |
 //! | `plan` | what a command does to the data |
-//! | `novelties` | which commands a cluster with an old version refuses |
 //! | `memory` | its memory for clients |
 //! | `refusals` | its reply if a node is full |
 //! | `replies` | accounting it, and the way of its reply |
@@ -39,7 +38,6 @@ mod lent;
 mod lent_steps;
 mod long_reads;
 mod memory;
-mod novelties;
 mod permits;
 mod plan;
 mod polls;

@@ -22,7 +22,7 @@ use crate::data::choice::KeyChoice;
 
 /// Replicas may refuse a write that is a minute old, because they purge tombstones of that age.
 const OLDEST_WRITE_MS: Millis = 20_000;
-/// Stands before a [`KeyChoice`] whose permits end. It is no frame, so an older program refuses the request.
+/// Stands before a [`KeyChoice`] whose permits end. It is no frame.
 pub(super) const REVOCATION: &[u8] = &[0xFE; 64];
 const _: () = assert!(REVOCATION.len() >= HEAD_LEN, "no byte of a client's prefix may be read as a frame's head");
 

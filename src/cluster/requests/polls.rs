@@ -154,7 +154,7 @@ impl ReplicaPoll {
             true => scan::merge(lent.store.keyspace(), &answers).ok_or_else(|| scan::UNREADABLE.to_owned()),
             false => Err(format!(
                 "TRYAGAIN {have} of the {need} replicas that shard {} needs have listed its keys: the others are \
-                 out of reach, or run an older program and must be upgraded for this",
+                 out of reach",
                 self.shard.0
             )),
         });

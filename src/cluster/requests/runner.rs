@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use gridkv_cluster::era::{LentChanges, LentEnd, LentRound, LoanRemarks, PieceEnd};
 use gridkv_cluster::ids::NodeNo;
 use gridkv_cluster::log::{DiskShortage, ReadName, RequestError, RequestKind, RequestRun, RequestRunner, UsedShards};
-use gridkv_cluster::map::{LOG_3_VERSION, Map};
+use gridkv_cluster::map::Map;
 use gridkv_cluster::outbox::Failure;
 use gridkv_cluster::planted::Planted;
 use gridkv_cluster::spanning::moving::is_below_floor;
@@ -454,7 +454,7 @@ impl LogRunner<'_> {
         self.ending.accounts.metrics.panics += u64::from(result.is_err());
         self.ending.since = self.started.elapsed();
         let mut result = result.map_err(|_| PANIC_REPLY)?;
-        if let (Ok(result), LOG_3_VERSION..) = (&mut result, self.map.version) {
+        if let Ok(result) = &mut result {
             result.take_turn(run.wall, self.messages, false);
         }
         self.result_bytes(result, may_span)

@@ -27,7 +27,6 @@ use gridkv_cluster::ids::NodeNo;
 use gridkv_cluster::leaderless::coordinator;
 use gridkv_cluster::leaderless::shards::{FOR_ANY_REPLICA, Operation};
 use gridkv_cluster::leaderless::wire::{Ask, Why};
-use gridkv_cluster::map::LOG_2_VERSION;
 use gridkv_cluster::outbox::{Changed, Failure, Found, Outcome};
 use gridkv_cluster::quorum::Level;
 use gridkv_engine::Millis;
@@ -47,6 +46,7 @@ use slab::Slab;
 
 use super::encoding::with_request_of;
 use super::memory::{MissingRoom, RequestMemory, SHORT_NEED, VALUE_COPIES};
+use super::permits;
 use super::plan::{CROSS_SLOT, CommandClass, plan};
 use super::polls::{self, OF_POLL, ReplicaPolls};
 use super::replies::AskedRequest;
@@ -54,7 +54,6 @@ use super::{
     LONG_ANSWER, LONG_COMMAND, MAX_MESSAGE, OrderReply, Origin, RequestContext, RequestLoad, ShardOrder, failure_text,
     level_of, own_uses,
 };
-use super::{novelties, permits};
 use crate::config::MAX_REPLICATED_VALUE;
 use crate::data::replies::{AppendedReply, ReplySink};
 use crate::data::room;
@@ -300,14 +299,7 @@ impl ScratchRequests {
         let is_peer = matches!(request.origin, Origin::Peer(..));
         let frame = Frame { kind, head, payload: &payload, payload_at: HEAD_LEN };
         let keyspace = lent.shards.view().keyspace();
-        let version = lent.shards.view().map.version;
-        let is_known = match kind {
-            FrameKind::Command | FrameKind::Exec if version < LOG_2_VERSION => {
-                with_request_of(&frame, None, |it| it.map_or(Ok(()), |request| novelties::check(version, request)))
-            }
-            _ => Ok(()),
-        };
-        let plan = is_known.and_then(|()| plan(&frame)).map(|(class, keys)| {
+        let plan = plan(&frame).map(|(class, keys)| {
             let hashed: Vec<(KeyHash, &[u8])> = keys.iter().map(|key| (keyspace.locate(key), *key)).collect();
             (class, hashed)
         });
@@ -381,7 +373,7 @@ impl ScratchRequests {
                         let level = match class {
                             CommandClass::Read => level,
                             CommandClass::Ordered => {
-                                level.ordered_in(view.placement_of(KeyHash(head.hash)), view.map.quorums)
+                                level.ordered(view.placement_of(KeyHash(head.hash)), view.map.quorums)
                             }
                             CommandClass::Blind | CommandClass::Loose => level.at_least(quorums(lent, &head).1),
                         };

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use gridkv_cluster::map::{CatalogLog, CatalogRecord, CatalogStep, MapProposal};
+use gridkv_cluster::map::{CatalogLog, CatalogRecord, CatalogStep, MapChange};
 
 use super::{AT_START, applying, epoch, files, flags, guarantees, log, objection};
 use crate::StartError;
@@ -80,7 +80,7 @@ pub(crate) async fn start(core: &CoreRc) -> Result<(), StartError> {
             }
             None => CatalogStep::Check,
         };
-        if view::propose(core, MapProposal::Catalog { head: Some(log.head()), step }).await.is_err() {
+        if view::propose(core, MapChange::Catalog { head: Some(log.head()), step }).await.is_err() {
             if began.elapsed() > AT_START || core.stopping() {
                 return Err(files::lost(core));
             }

@@ -34,7 +34,7 @@ use std::time::{Duration, Instant};
 
 use gridkv_cluster::control::OUTCOME_UNKNOWN;
 use gridkv_cluster::ids::NodeNo;
-use gridkv_cluster::map::{CatalogLog, CatalogStep, MapProposal, MapRefusal};
+use gridkv_cluster::map::{CatalogLog, CatalogStep, MapChange, MapRefusal};
 use gridkv_net::request::SessionUser;
 
 use super::inquiries::{self, Inquiry, PATIENCE, on_first_core, with_control};
@@ -150,7 +150,7 @@ async fn agree<T>(
             }
             let is_empty = change == CatalogChange::default();
             let step = if is_empty { CatalogStep::Check } else { CatalogStep::Append(change.record(id)) };
-            match view::propose(core, MapProposal::Catalog { head, step }).await {
+            match view::propose(core, MapChange::Catalog { head, step }).await {
                 Ok(()) => return Ok(value),
                 Err(why) if why == CatalogStep::UP_TO_DATE => return Ok(value),
                 Err(why) if why == OUTCOME_UNKNOWN => undecided = Some(value),
@@ -232,6 +232,6 @@ async fn trim(core: &CoreRc) {
         .all(|all| all.is_empty() || 2 * all.iter().filter(has_saved).count() > all.len())
     {
         // The next change tries again.
-        let _ = view::propose(core, MapProposal::Catalog { head: Some(log.head()), step: CatalogStep::Trim }).await;
+        let _ = view::propose(core, MapChange::Catalog { head: Some(log.head()), step: CatalogStep::Trim }).await;
     }
 }

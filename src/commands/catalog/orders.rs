@@ -11,7 +11,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use gridkv_cluster::map::LOG_2_VERSION;
 use serde_json::{Value, json};
 use xxhash_rust::xxh3::Xxh3;
 
@@ -127,9 +126,6 @@ pub(in crate::commands) async fn share(
 ) -> Result<Value, Refused> {
     if is_shared(core) {
         return Ok(json!({ "shared": true, "already": true, "differences": [] }));
-    }
-    if view.map.version < LOG_2_VERSION {
-        return Err("ERR the cluster's version is too low for that: run `gridkv-node admin upgrade` first".into());
     }
     let users = ask_others::<BTreeMap<String, u64>>(core, Inquiry::UserDigests).await;
     let settings = ask_others::<Vec<SettingShown>>(core, Inquiry::Settings).await;

@@ -24,7 +24,6 @@ use std::time::{Duration, Instant};
 
 use futures_lite::FutureExt;
 use futures_lite::future::Boxed;
-use gridkv_cluster::map::LOG_3_VERSION;
 use gridkv_engine::hash::ShardId;
 use gridkv_engine::together::layout::GroupLayout;
 use gridkv_net::budget::{MemoryNeed, Reservation, Urgency};
@@ -102,8 +101,7 @@ pub(crate) async fn read(
     let mut counted = CountedRead { core, is_blocked: false };
     let (keyspace, until) = (core.topology.owners.keyspace_by_names(), Instant::now() + patience);
     core.state.borrow().settings.facts.feed_read_at.store(clock::unix_ms(), Ordering::Relaxed);
-    let has_patches = core.replicated_log().is_none_or(|log| log.view().map.version >= LOG_3_VERSION);
-    let plan = FeedPlan::new(keyspace, source_of(core)?, cursor, wants_patches && has_patches);
+    let plan = FeedPlan::new(keyspace, source_of(core)?, cursor, wants_patches);
     let mut plan = if core.topology.flushes.is_shared() { plan.in_cluster() } else { plan };
     let (mut pause, longest) = (Duration::ZERO, PAUSES.1 * u32::from(keyspace.shards.get()).div_ceil(1024));
     loop {

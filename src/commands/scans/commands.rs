@@ -94,7 +94,7 @@ async fn of_port<'a>(
     } else if covers_slots(core, caller) {
         scan.shards = cluster::shards_of_port(core).await?;
         if !covers_cluster(core) {
-            // This node's copy answers, so the other nodes may run an older program.
+            // This node's copy answers.
             scan.level = Level::One;
         }
     }
@@ -105,19 +105,13 @@ async fn of_port<'a>(
 pub(crate) async fn scan(core: &CoreRc, caller: &Caller, args: &[&[u8]], out: &mut dyn Reply) -> Answered {
     let (mark, text) = walks::read_cursor(core, args[1]);
     let is_of_cluster = !covers_slots(core, caller);
-    let mut from = scan_cursor::read(&text, is_of_cluster)?;
+    let from = scan_cursor::read(&text, is_of_cluster)?;
     let (options, wanted) = ScanOptions::parse_typed(&args[2..])?;
     let (mut found, mut cursor) = (ListedKeys::default(), 0);
     if options.only != Some(Only::Others) {
         let scan = of_port(core, caller, options.pattern, wanted).await?;
-        cursor = loop {
-            let next = scan.step(from, options.count, |page| found.take(core, caller, page, Urgency::Ahead)).await?;
-            match scan_cursor::write(&text, next, is_of_cluster) {
-                Some(cursor) => break cursor,
-                None => from = next.expect("the end has a cursor"),
-            }
-        };
-        cursor = walks::write_cursor(core, mark, cursor, scan.level).await?;
+        let next = scan.step(from, options.count, |page| found.take(core, caller, page, Urgency::Ahead)).await?;
+        cursor = walks::write_cursor(core, mark, scan_cursor::write(next, is_of_cluster), scan.level).await?;
     }
     out.array(2);
     out.bulk(cursor.to_string().as_bytes());

@@ -28,7 +28,7 @@ mod wire;
 
 use std::rc::Rc;
 
-use gridkv_engine::command::{Spec, glob, novelty_refusal};
+use gridkv_engine::command::{Spec, glob};
 use gridkv_engine::database::Database;
 use gridkv_engine::reply::Reply;
 use gridkv_net::errors::ErrorCode;
@@ -143,10 +143,6 @@ async fn dispatch(call: SearchCall<'_>, out: &mut Writer<'_>) -> Answered {
 impl SearchCall<'_> {
     fn admit(&self) -> Answered {
         self.core.state.borrow().store.allows_collections().map_err(|error| error.to_string())?;
-        let version = self.core.state.borrow().settings.cluster_version;
-        if let Some(novelty) = self.spec.novelty(self.args, version) {
-            return Err(novelty_refusal(novelty).into());
-        }
         if self.caller.database == Database::FIRST { Ok(()) } else { Err(OTHER_DATABASE.into()) }
     }
 

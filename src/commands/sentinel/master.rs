@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use gridkv_cluster::map::{LOG_2_VERSION, LOG_3_VERSION, Member, Standing};
+use gridkv_cluster::map::{Member, Standing};
 
 use crate::cluster::NodeView;
 use crate::cluster::sentinel_view::{NamedMaster, SWITCH, SeenNode, SentinelView};
@@ -132,9 +132,6 @@ async fn ask(core: &CoreRc, view: &NodeView, member: &Member, order: Option<bool
     let (asked, patience) = (vec![member.clone()], order.map_or(PATIENCE_OF_LOOK, |_| PATIENCE));
     if member.no == view.me {
         Some(candidacy(core, order))
-    } else if view.map.version < LOG_3_VERSION {
-        let (_, is_ready) = inquiries::ask(core, asked, &Inquiry::Ready, patience).await.pop()?;
-        Some(Candidacy { is_ready, ..Candidacy::default() })
     } else {
         inquiries::ask(core, asked, &Inquiry::Candidacy(order), patience).await.pop().map(|(_, told)| told)
     }
@@ -162,8 +159,7 @@ async fn first_ready(core: &CoreRc, view: &NodeView, last: Option<SocketAddr>) -
 /// clients of another one, the voters must answer it now.
 async fn has_majority(core: &CoreRc, view: &NodeView, is_named: bool) -> bool {
     let (others, runs) = (inquiries::others(core), |no| no == view.me || inquiries::runs(core, no));
-    // Members with an older program cannot be asked.
-    if is_named || view.map.version < LOG_2_VERSION {
+    if is_named {
         return view.map.is_majority(runs);
     }
     let votes = |it: &Member| view.map.voters.iter().chain(&view.map.next_voters).any(|seat| *seat == it.seat);
@@ -176,9 +172,6 @@ async fn has_majority(core: &CoreRc, view: &NodeView, is_named: bool) -> bool {
 pub(super) async fn fail_over(core: &CoreRc) -> Answered {
     let (old, turn) = (look(core).await?.master.at, core.topology.sentinel_looks.take().await);
     let view = view::seen(core).ok_or(NO_SUCCESSOR)?;
-    if view.map.version < LOG_3_VERSION {
-        return Err("ERR the version of this cluster has no SENTINEL FAILOVER: run `gridkv-node admin upgrade`".into());
-    }
     let all = candidates(core, &view);
     let first = all.iter().position(|member| member.about.client == old).ok_or(NO_SUCCESSOR)?;
     for next in (first + 1..all.len()).chain(0..first) {

@@ -11,14 +11,10 @@ mod plan;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use gridkv_cluster::ids::NodeNo;
-use gridkv_cluster::map::LOG_VERSION;
 use gridkv_engine::hash::ShardId;
 use serde_json::Value;
 
-use crate::clients::connections::Connections;
 use crate::clock::random_seed;
-use crate::cluster::NodeView;
 use crate::cluster::shutdown_calls::{ShutdownAnswers, ShutdownCall, ShutdownMail, ShutdownReport};
 use crate::commands::view::seen;
 use crate::commands::{Refused, word};
@@ -84,7 +80,7 @@ async fn survey(core: &CoreRc, id: u64) -> Result<ShutdownPlan, Refused> {
     let (began, mut answers) = (Instant::now(), ShutdownAnswers::default());
     while !core.stopping() {
         let view = seen(core).filter(|view| view.map.present().any(|member| member.no == view.me)).ok_or(NO_MEMBER)?;
-        let plan = ShutdownPlan::new(&view.map, &answers.reports, &with_old_programs(core, &view));
+        let plan = ShutdownPlan::new(&view.map, &answers.reports);
         if began.elapsed() >= ANSWER || !plan.silent().any(|no| no == view.me || view.alive.contains(&no)) {
             return Ok(plan);
         }
@@ -97,15 +93,6 @@ async fn survey(core: &CoreRc, id: u64) -> Result<ShutdownPlan, Refused> {
 async fn next_answers(core: &CoreRc) -> ShutdownAnswers {
     executor::sleep(REPEAT).await;
     with_mail(core, |mail| mail.answers.clone())
-}
-
-/// The members whose programs drop calls, as the greetings of their links show.
-fn with_old_programs(core: &CoreRc, view: &NodeView) -> BTreeSet<NodeNo> {
-    let mut connections = core.connections.borrow_mut();
-    let Some((links, _)) = connections.as_mut().and_then(Connections::links) else { return BTreeSet::new() };
-    let old = links.views().filter_map(|link| link.peer).filter(|peer| peer.highest < LOG_VERSION);
-    let old: BTreeSet<u128> = old.map(|peer| peer.node).collect();
-    view.map.present().filter(|member| old.contains(&member.about.id.0)).map(|member| member.no).collect()
 }
 
 /// Tells the conductors that have asked what ends with this node. Runs on core 0.

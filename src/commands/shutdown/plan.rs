@@ -25,24 +25,21 @@ struct SurveyedMember {
     peer: SocketAddr,
     client: SocketAddr,
     report: Option<ShutdownReport>,
-    /// Whether its program does not know the order.
-    is_old: bool,
 }
 
-/// See the file's head.
+/// The members of a cluster, and what each has reported.
 pub(super) struct ShutdownPlan {
     is_on_disk: bool,
     members: Vec<SurveyedMember>,
 }
 
 impl ShutdownPlan {
-    pub(super) fn new(map: &Map, reports: &BTreeMap<NodeNo, ShutdownReport>, old: &BTreeSet<NodeNo>) -> ShutdownPlan {
+    pub(super) fn new(map: &Map, reports: &BTreeMap<NodeNo, ShutdownReport>) -> ShutdownPlan {
         let surveyed = |member: &Member| SurveyedMember {
             no: member.no,
             peer: member.about.peer,
             client: member.about.client,
             report: reports.get(&member.no).copied(),
-            is_old: old.contains(&member.no),
         };
         ShutdownPlan { is_on_disk: map.is_on_disk(), members: map.present().map(surveyed).collect() }
     }
@@ -54,7 +51,7 @@ impl ShutdownPlan {
 
     /// The members that may still answer.
     pub(super) fn silent(&self) -> impl Iterator<Item = NodeNo> {
-        self.members.iter().filter(|member| member.report.is_none() && !member.is_old).map(|member| member.no)
+        self.members.iter().filter(|member| member.report.is_none()).map(|member| member.no)
     }
 
     fn reports(&self) -> impl Iterator<Item = ShutdownReport> {
@@ -62,7 +59,7 @@ impl ShutdownPlan {
     }
 
     fn left_out(&self) -> usize {
-        self.members.len() - self.answered().count()
+        self.silent().count()
     }
 
     /// Keys on the members that have answered. Too few if a silent member should count some, but 0 only if none exists.
@@ -104,7 +101,6 @@ impl ShutdownPlan {
     pub(super) fn describe(&self, stopping: Option<&BTreeSet<NodeNo>>) -> Value {
         let describe = |member: &SurveyedMember| {
             let state = match (member.report, stopping) {
-                (None, _) if member.is_old => "older program",
                 (None, _) => "unreachable",
                 (Some(_), None) => "reachable",
                 (Some(_), Some(stopping)) if stopping.contains(&member.no) => "stopping",
@@ -146,13 +142,13 @@ mod tests {
     fn keys_that_nobody_counts_are_a_loss_and_an_order_without_an_answer_is_no_success() {
         let report = ShutdownReport { held: 1, counted: 0, is_embedded: false };
         let reports = [(NodeNo(1), report), (NodeNo(2), report)].into();
-        let plan = ShutdownPlan::new(&three().map, &reports, &[NodeNo(3)].into());
+        let plan = ShutdownPlan::new(&three().map, &reports);
         assert!(plan.cost().unwrap().ends_with("at least 1 key"));
         for (to_cost, to_leave_out) in [(false, false), (true, false), (false, true), (true, true)] {
             assert_eq!(plan.check(ShutdownConsent { to_cost, to_leave_out }).is_ok(), to_cost && to_leave_out);
         }
         let reply = plan.describe(Some(&[NodeNo(1)].into()));
         let states = [0, 1, 2].map(|at: usize| reply["members"][at]["state"].as_str().unwrap());
-        assert_eq!(states, ["stopping", "unconfirmed", "older program"]);
+        assert_eq!(states, ["stopping", "unconfirmed", "unreachable"]);
     }
 }

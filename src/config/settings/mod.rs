@@ -20,7 +20,6 @@ use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwapOption;
 use gridkv_engine::Millis;
-use gridkv_engine::database::Database;
 use gridkv_engine::evict::EvictionPolicy;
 use gridkv_engine::store::{MemoryPool, Store};
 use gridkv_engine::together::TogetherRules;
@@ -129,16 +128,12 @@ pub(crate) struct Settings {
     pub(crate) together: TogetherRules,
     /// Whether a background sweep removes expired keys.
     pub(crate) active_expire: bool,
-    /// That of the map; the highest number outside a cluster.
-    pub(crate) cluster_version: u16,
-    /// The databases in the map of a later version; otherwise 0.
+    /// The databases in the map; 0 without one.
     pub(crate) databases_of_cluster: usize,
     /// Copies of each shard, present or planned.
     pub(crate) copies: usize,
     /// Whether a replicated log keeps those copies equal.
     pub(crate) has_log: bool,
-    /// Whether the other nodes are told of long work, and so wait for it.
-    pub(crate) may_be_busy: bool,
     /// Whether the cluster is leaderless. Until this core has a map, neither this nor `has_log` is set.
     pub(crate) is_leaderless: bool,
     /// Whether the cluster keeps several copies, as soon as it has the nodes.
@@ -203,11 +198,9 @@ impl Settings {
             config: config.clone(),
             together: config.together_rules(),
             active_expire: true,
-            cluster_version: u16::MAX,
             databases_of_cluster: 0,
             copies: 1,
             has_log: false,
-            may_be_busy: false,
             is_leaderless: false,
             is_replicated: false,
             follows: false,
@@ -220,13 +213,7 @@ impl Settings {
     /// How many databases clients may use.
     #[inline]
     pub(crate) fn databases(&self) -> usize {
-        let own = self.config.limits.databases;
-        if self.has_16_databases() { own.min(Database::COUNT) } else { own.max(self.databases_of_cluster) }
-    }
-
-    /// Whether the cluster has a version below 10, whose programs know only 16 databases.
-    pub(crate) fn has_16_databases(&self) -> bool {
-        self.cluster_version < gridkv_cluster::map::LOG_4_VERSION
+        self.config.limits.databases.max(self.databases_of_cluster)
     }
 
     /// The configuration at the start.
@@ -405,7 +392,7 @@ impl Settings {
     pub(crate) fn scans_cluster(&self) -> bool {
         match self.config.scan_scope {
             ScanScope::Auto if self.has_log && self.is_replicated => true,
-            // Cluster clients of an earlier release add up the answers of the nodes.
+            // Cluster clients may add up the answers of the nodes.
             ScanScope::Auto => self.config.named_mode().is_some() || self.config.mode() == ServerMode::Standalone,
             scope => scope == ScanScope::Cluster,
         }

@@ -8,7 +8,6 @@
 
 use std::collections::BTreeMap;
 
-use gridkv_cluster::map::LOG_4_VERSION;
 use gridkv_cluster::planted::Planted;
 use gridkv_cluster::quorum::Level;
 use gridkv_cluster::spanning::coordinator::{TxnCoordinator, TxnEnd, TxnWork, WantedLocks, WorkVerdict};
@@ -27,7 +26,6 @@ use crate::data::share::ShareRequest;
 
 const LEADERLESS: &str = "ERR a leaderless cluster has no common moment: switch it with `gridkv-node admin replication \
     log`, or use `gridkv-node export`";
-const TOO_OLD: &str = "ERR this needs cluster version 10: upgrade all nodes, and run `gridkv-node admin upgrade`";
 const NO_ROOM: &str = "MISCONF the disks of a shard are full, and it takes no lock: see `gridkv-node admin status`";
 
 /// The replies of the shards to [`CaptureStep::Begin`].
@@ -42,10 +40,8 @@ pub(in crate::coordinate) async fn begin(core: &CoreRc, id: u64) -> Result<Begun
     if let Some(_alone) = flushes.begin(1).then(|| flushes.part()) {
         return begin_in_cores(core, id).await;
     }
-    match core.replicated_log().map(|log| log.view().map.version) {
-        None => return Err(LEADERLESS.into()),
-        Some(..LOG_4_VERSION) => return Err(TOO_OLD.into()),
-        Some(_) => {}
+    if core.replicated_log().is_none() {
+        return Err(LEADERLESS.into());
     }
     let mut moment = ShardsMoment { id, shards: core.topology.owners.keyspace().shards.get() };
     let host = ShardHost::new(core, Level::Quorum, TxnTry::ANY_LAYOUT);

@@ -57,8 +57,8 @@ pub(super) struct GrantedLock {
 }
 
 impl GrantedLock {
-    pub(super) fn read(mut reply: &[u8], is_prepared: bool) -> GrantedLock {
-        let prepared = is_prepared.then(|| PreparedShare::take(&mut reply)).flatten();
+    pub(super) fn read(mut reply: &[u8]) -> GrantedLock {
+        let prepared = PreparedShare::take(&mut reply);
         let CheckReply::Passed { keys: [keys, _], full } = CheckReply::read(reply) else {
             return GrantedLock { prepared, keys: 0, full: None };
         };

@@ -155,8 +155,6 @@ pub(super) struct CommandShares<'a> {
     is_timed: bool,
     /// Whether it is so large that its locks tell no replies, which would cost a second run of all commands.
     is_oversized: bool,
-    /// Whether the places know preparations.
-    is_prepared: bool,
     /// Whether the anchor's keys are locked in all tries, and in this one.
     locks_anchor: [bool; 2],
     clock: TxnClock,
@@ -188,7 +186,6 @@ impl<'a> CommandShares<'a> {
             only_reads: true,
             is_timed: false,
             is_oversized: false,
-            is_prepared: places.prepare(),
             locks_anchor,
             clock,
             told: BTreeMap::new(),
@@ -277,7 +274,7 @@ impl<'a> CommandShares<'a> {
         // The reply of a pop is never refused, but must fit into a message.
         let is_risky = may_meet_limit(spec, args) || shows_data && writes(spec) && !places.is_alone();
         let care = match () {
-            () if is_risky && self.is_prepared => CommandCare::Rehearsed,
+            () if is_risky => CommandCare::Rehearsed,
             // A core also asks whether the replies have room.
             () if spec.may_work(args) || shows_data && places.is_alone() => CommandCare::Checked,
             () if places.is_alone() && !self.works[0].work.is_transaction => CommandCare::Checked,
@@ -393,7 +390,7 @@ impl<'a> CommandShares<'a> {
         }
         if is_alone || !self.only_reads || !read_without_locks(&mut self, Planted::default()).await.map_err(Err)? {
             // The step of its commit would have the anchor's commands twice.
-            self.locks_anchor[0] = self.is_prepared && !is_alone && bytes > MOST_SHARED / 4;
+            self.locks_anchor[0] = !is_alone && bytes > MOST_SHARED / 4;
             let Some(replies) = self.commit(turn).await? else { return Ok(Vec::new()) };
             self.replies = replies;
             self.ticket.on_replies(&mut self.replies);
@@ -462,7 +459,7 @@ impl<'a> CommandShares<'a> {
 
     /// Whether its replies are foreseen, so that none may be refused. Reads on cores have nothing to lose.
     fn is_rehearsed(&self) -> bool {
-        self.is_prepared && !(self.only_reads && self.places.is_alone())
+        !(self.only_reads && self.places.is_alone())
     }
 
     /// What is rehearsed in a shard that `is_locked` before the commit, or not.
@@ -478,19 +475,16 @@ impl<'a> CommandShares<'a> {
         let (keys, is_alone) = (Vec::from_iter(BTreeSet::from_iter(shard.named_keys())), self.places.is_alone());
         let ahead =
             LookAhead { keys: if is_alone { &[] } else { &keys }, times, ..self.look_ahead(shard, times.is_none()) };
-        let check = match self.is_prepared {
-            true if !is_alone || shard.needs_check() => {
-                shard.with_check(ahead.tells, |it| ahead.around(it, &self.works[0].work))
-            }
-            false if shard.needs_check() => shard.with_check(false, |check| check.to_bytes()),
-            _ => Vec::new(),
+        let check = match !is_alone || shard.needs_check() {
+            true => shard.with_check(ahead.tells, |it| ahead.around(it, &self.works[0].work)),
+            false => Vec::new(),
         };
         scope_of(keys.iter().map(|key| key.to_vec()), check)
     }
 
     /// Takes what shards have told with their locks. Returns what must be asked before the commit.
     fn on_locks(&mut self, granted: &[(ShardId, Vec<u8>)]) -> Result<WantedLocks, String> {
-        let told = |(shard, reply): &(ShardId, Vec<u8>)| Some((*shard, GrantedLock::read(reply, true).prepared?));
+        let told = |(shard, reply): &(ShardId, Vec<u8>)| Some((*shard, GrantedLock::read(reply).prepared?));
         let (told, work) = (Vec::from_iter(granted.iter().filter_map(told)), &self.works[0].work);
         // The replies of the shards, and the one that is made of them.
         let need = MemoryNeed::of_value(2 * told.iter().map(|(_, it)| it.reply_bytes as usize).sum::<usize>());
@@ -578,7 +572,7 @@ impl<'a> CommandShares<'a> {
 impl TxnWork for CommandShares<'_> {
     fn plan(&mut self, busy: Option<ShardId>) -> (ShardId, WantedLocks) {
         self.anchor = busy.filter(|_| !self.places.is_alone() && !self.is_shared()).unwrap_or(self.anchor);
-        let (anchor, is_timed) = (self.anchor, self.is_prepared && !self.places.is_alone());
+        let (anchor, is_timed) = (self.anchor, !self.places.is_alone());
         // Equal lifetimes must give equal deadlines, and none may begin before its primary's clock.
         let setters = || self.shards.iter().filter(|(_, commands)| commands.sets_expiry).map(|(shard, _)| *shard);
         let shares_lifetimes = is_timed && setters().any(|it| it == anchor) && setters().any(|it| it != anchor);

@@ -10,7 +10,6 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use gridkv_cluster::log::DiskRoom;
-use gridkv_cluster::map::LOG_4_VERSION;
 use gridkv_cluster::planted::Planted;
 use gridkv_cluster::quorum::Level;
 use gridkv_cluster::spanning::coordinator::{TxnCoordinator, TxnEnd, TxnWork, WantedLocks, WorkVerdict, scope_of};
@@ -43,14 +42,9 @@ const TRIES: usize = 3;
 const BETWEEN_LOOKS: Duration = Duration::from_millis(20);
 const LONGEST_STANDSTILL: Duration = Duration::from_secs(10);
 
-const TOO_MIXED: &str = "ERR this flush cannot run as one step; nothing was done: a shard of more than 4096 keys has \
-    other databases, too; raise the cluster version, or delete the keys with SCAN and DEL";
-
 struct ShardFlushes {
     database: Option<Database>,
     shards: u16,
-    /// Whether all nodes know flush marks.
-    may_mark: bool,
     /// The shards that the last try has given one.
     marked: Vec<ShardId>,
 }
@@ -58,8 +52,7 @@ struct ShardFlushes {
 /// Empties one database, or all. `None` if nothing was done, and the caller must do it in parts.
 pub(crate) async fn flush(core: &CoreRc, database: Option<Database>, level: Level) -> Option<Result<(), String>> {
     let owners = Some(&core.topology.owners).filter(|owners| owners.spans() && !owners.together.is_loose())?;
-    let may_mark = core.replicated_log().is_some_and(|log| log.view().map.version >= LOG_4_VERSION);
-    let mut flushes = ShardFlushes { database, shards: owners.keyspace().shards.get(), may_mark, marked: Vec::new() };
+    let mut flushes = ShardFlushes { database, shards: owners.keyspace().shards.get(), marked: Vec::new() };
     let mut tries = 1;
     let (end, last_error) = loop {
         match transact(core, ShardHost::new(core, level, TxnTry::ANY_LAYOUT), Default::default(), &mut flushes).await {
@@ -67,10 +60,10 @@ pub(crate) async fn flush(core: &CoreRc, database: Option<Database>, level: Leve
                 break (TxnEnd::NoRoom(ShardId(0)), None);
             }
             // The slices of another flush may be in its way.
-            (TxnEnd::Late, _) if tries < TRIES && may_mark => {
+            (TxnEnd::Late, _) if tries < TRIES => {
                 until_flushed(core, (0..flushes.shards).map(ShardId).collect()).await;
             }
-            (TxnEnd::Late | TxnEnd::Unreachable, _) if tries < TRIES => {}
+            (TxnEnd::Unreachable, _) if tries < TRIES => {}
             ended => break ended,
         }
         tries += 1;
@@ -81,7 +74,6 @@ pub(crate) async fn flush(core: &CoreRc, database: Option<Database>, level: Leve
             Some(Ok(()))
         }
         TxnEnd::Unknown | TxnEnd::Incomplete(_) => Some(Err(UNKNOWN.into())),
-        TxnEnd::Over if core.state.borrow().refuses_parts() => Some(Err(TOO_MIXED.into())),
         // In parts it would empty only the shards that answer.
         TxnEnd::Unreachable | TxnEnd::Late => {
             let why = last_error.filter(|_| end == TxnEnd::Unreachable).unwrap_or(WorkError::Late);
@@ -142,15 +134,11 @@ impl TxnWork for ShardFlushes {
             };
             let share = match self.database {
                 // It leaves no mark, and only ends the loads of absent keys.
-                Some(it) if own == 0 && self.may_mark => {
-                    ShardShare::Run(ShareRequest::BeginFlush(it).to_bytes().into())
-                }
-                Some(_) if own == 0 => continue,
-                Some(database) if own < all && all > MOST_KEYS && self.may_mark => {
+                Some(it) if own == 0 => ShardShare::Run(ShareRequest::BeginFlush(it).to_bytes().into()),
+                Some(database) if own < all && all > MOST_KEYS => {
                     self.marked.push(shard);
                     ShardShare::Run(ShareRequest::BeginFlush(database).to_bytes().into())
                 }
-                Some(_) if own < all && all > MOST_KEYS => return WorkVerdict::Over,
                 Some(database) if own < all => ShardShare::Run(ShareRequest::Flush(database).to_bytes().into()),
                 _ => ShardShare::Clear,
             };

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use futures_channel::oneshot;
 use gridkv_cluster::ids::NodeNo;
-use gridkv_cluster::map::{LOG_3_VERSION, LOG_5_VERSION};
+use gridkv_cluster::map::HIGHEST_VERSION;
 use gridkv_cluster::quorum::Level;
 use gridkv_cluster::spanning::coordinator::{StepError, StepResult, TxnHost};
 use gridkv_cluster::spanning::step::{TxnStep, TxnTry};
@@ -89,7 +89,7 @@ impl<'a> ShardHost<'a> {
         let mut replies: Vec<ShardReply> = requests.iter().map(|_| Err(WorkError::core_lost())).collect();
         let (mut begun, mut own, has_client) = (Vec::new(), None, self.place.is_some());
         // The memory for the replies of prepared shares is taken before the commit.
-        let is_limited = self.memory.is_some() && !(kind == ShareKind::Step && prepares(self.core));
+        let is_limited = self.memory.is_some() && kind != ShareKind::Step;
         let terms = ShareTerms { kind, level: self.level, is_limited, layout: self.layout };
         for (owner, (places, requests)) in self.by_owner(requests) {
             if owner == self.core.id.index() {
@@ -185,14 +185,9 @@ pub(super) fn begin(
     }
 }
 
-/// Whether the primaries of the cluster know [`ShareRequest::Prepare`](crate::data::share::ShareRequest::Prepare).
-pub(super) fn prepares(core: &CoreRc) -> bool {
-    core.replicated_log().is_some_and(|log| log.view().map.version >= LOG_3_VERSION)
-}
-
-/// Whether they know staged shares.
+/// Whether the primaries of the cluster know staged shares.
 fn stages(core: &CoreRc) -> bool {
-    core.replicated_log().is_some_and(|log| log.view().map.version >= LOG_5_VERSION)
+    core.replicated_log().is_some_and(|log| log.view().map.version >= HIGHEST_VERSION)
 }
 
 /// Most bytes of all shares of a transaction in this cluster.

@@ -67,7 +67,6 @@ pub(crate) fn may_change(core: &CoreRc) -> Result<(), &'static str> {
         () if !state.settings.has_log => {
             Err("this node is not a member of its cluster yet: try again when it is ready")
         }
-        () if !state.settings.may_be_busy => Err("the cluster has an old version: run `gridkv-node admin upgrade`"),
         () => Err("the rules stay as they are while the cluster follows a server: end that with REPLICAOF NO ONE"),
     }
 }

@@ -105,11 +105,6 @@ impl<'a> TxnPlaces<'a> {
         !self.is_alone() && unsequenced::applies(self.core(), placed)
     }
 
-    /// Whether they know [`ShareRequest::Prepare`](crate::data::share::ShareRequest::Prepare).
-    fn prepare(self) -> bool {
-        self.is_alone() || host::prepares(self.core())
-    }
-
     /// The place of a key. A core is named by its first shard.
     fn of(self, hash: KeyHash) -> ShardId {
         let owners = &self.core().topology.owners;

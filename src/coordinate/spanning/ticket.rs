@@ -17,7 +17,7 @@ use crate::data::share::ShareRequest;
 /// See the file's head.
 pub(super) struct SpanningTicket<'a> {
     places: TxnPlaces<'a>,
-    /// Whether the work has messages, and the places know tickets.
+    /// Whether the work has messages.
     is_needed: bool,
     /// One for all tries.
     name: Option<TicketName>,
@@ -33,7 +33,7 @@ impl<'a> SpanningTicket<'a> {
 
     /// Sets whether the last run of the work publishes.
     pub(super) fn set_messages(&mut self, has_messages: bool) {
-        self.is_needed = has_messages && self.places.prepare();
+        self.is_needed = has_messages;
     }
 
     pub(super) fn is_needed(&self) -> bool {

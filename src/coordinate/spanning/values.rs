@@ -93,8 +93,6 @@ pub(super) struct LentWork<'a> {
     spent: Duration,
     /// The locked shards that have no room.
     full: BTreeMap<ShardId, FullPlace>,
-    /// Whether the places know preparations.
-    is_prepared: bool,
     clock: TxnClock,
     /// The time at which keys end in the last run.
     now: Millis,
@@ -143,7 +141,6 @@ impl<'a> LentWork<'a> {
             runs,
             spent,
             full,
-            is_prepared: places.prepare(),
             clock,
             now,
             names,
@@ -254,7 +251,7 @@ impl<'a> LentWork<'a> {
             let packed = &Packer::new(watched_in.get(&shard).map_or(&[][..], Vec::as_slice)).into_bytes();
             let check = ShareRequest::Check { packed, takes_memory: false, sets_expiry: false, counted };
             let ahead = LookAhead { keys: if self.places.is_alone() { &[] } else { &keys }, ..LookAhead::default() };
-            let check = if self.is_prepared { ahead.around(check, work) } else { check.to_bytes() };
+            let check = ahead.around(check, work);
             (
                 shard,
                 LockScope { is_whole: !listings.is_empty(), ..scope_of(keys.iter().map(|key| key.to_vec()), check) },
@@ -278,7 +275,7 @@ impl<'a> LentWork<'a> {
             }
             TxnPlaces::Shards(core) => {
                 let is_new = |keys: &[&[u8]]| !keys.iter().any(|key| self.lent.distant.has(key));
-                let may_stay = |keys: &[&[u8]]| self.is_prepared && self.listings.is_empty() && is_new(keys);
+                let may_stay = |keys: &[&[u8]]| self.listings.is_empty() && is_new(keys);
                 loans::of_shards((core, self.round[0]), (asked, listings), may_stay).await?
             }
         };
@@ -388,7 +385,7 @@ impl<'a> LentWork<'a> {
         let (mut names, is_alone) = (0, self.places.is_alone());
         let counts_names = !self.asked.1.is_empty() && !self.clock.is_asking();
         for (shard, reply) in granted {
-            let GrantedLock { prepared, keys, full } = GrantedLock::read(&reply, self.is_prepared);
+            let GrantedLock { prepared, keys, full } = GrantedLock::read(&reply);
             names += keys;
             self.full.extend(full.map(|full| (shard, full)));
             self.clock.on_answers(prepared.filter(|_| !is_alone).map(|told| (shard, told.time())));
@@ -519,7 +516,7 @@ impl TxnWork for LentWork<'_> {
         self.asked = (self.keys.clone(), std::mem::take(&mut self.listings));
         self.asked.1.retain(|listing| !matches!(listing.extent, ListingExtent::Sample(_)));
         self.listings.clone_from(&self.asked.1);
-        (self.lent, self.runs) = (LentKeys::new(random_seed(), self.places.is_alone(), self.is_prepared), 0);
+        (self.lent, self.runs) = (LentKeys::new(random_seed(), self.places.is_alone(), true), 0);
         self.lent.bare.clone_from(&self.bare);
         (self.spent, self.full, self.clock, self.names, self.memory, self.results) = Default::default();
         self.guesses = self.guesses.and(Some(0));
@@ -562,6 +559,6 @@ impl TxnWork for LentWork<'_> {
             && self.listings.is_empty()
             && self.lent.flushed.is_empty()
             && !self.ticket.is_needed();
-        is_plain && self.is_prepared && !self.places.is_alone()
+        is_plain && !self.places.is_alone()
     }
 }

@@ -86,7 +86,7 @@ impl AllKeys<'_, '_, '_> {
     /// The first step of a run is lent by itself. Work that goes on gets all names that match.
     fn scan(&mut self, args: &[&[u8]], out: &mut dyn Reply) -> Result<(), String> {
         let rules = self.part.runner.store.together().clone();
-        let (mark, text) = WalkMark::split(args[1], !self.lent.is_alone || rules.version() > 0);
+        let (mark, text) = WalkMark::split(args[1]);
         let mark = mark.unwrap_or(WalkMark::at(rules.layout(), false));
         let (from, (options, wanted)) = (scan_cursor::read(&text, true)?, ScanOptions::parse_typed(&args[2..])?);
         let (pattern, database) = (options.pattern.unwrap_or(ANY).to_vec(), self.database);
@@ -172,9 +172,8 @@ impl AllKeys<'_, '_, '_> {
                 self.part.check_undo()?;
             }
         }
-        // Other nodes may have more databases. For older ones, the first 16 are all.
-        let has_16 = self.part.runner.accounts.settings.has_16_databases();
-        if is_of_all || has_16 && Database::all().all(|it| self.lent.flushed.has(it)) {
+        // Other nodes may have more databases.
+        if is_of_all {
             self.lent.flushed = DatabaseSet::ALL;
         }
         Ok(())

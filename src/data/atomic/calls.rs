@@ -6,7 +6,6 @@
 //! Redis never refuses such a command, so no script expects to end there. A script that begins by removing something
 //! may exceed a full store's limit by a little. Otherwise no worker could take a job from a queue that has filled it.
 
-use gridkv_cluster::map::LOG_3_VERSION;
 use gridkv_engine::collection::CollectionKind;
 use gridkv_engine::command::number::parse_i64;
 use gridkv_engine::command::{self, AtomicRole, CommandId, Flags, Property, Route, Spec};
@@ -159,11 +158,6 @@ impl<'r, 'a, 'h> ScriptCalls<'r, 'a, 'h> {
         protocol: Protocol,
         reply: &mut Vec<u8>,
     ) -> Result<(), ScriptStop> {
-        // Up to version 9, scripts call whatever their node has. A later type must not reach those releases.
-        if let Some(novelty) = spec.novelty(args, self.reach.settings.cluster_version.max(LOG_3_VERSION)) {
-            self.refuse(Some(spec.id), &command::novelty_refusal(novelty).into(), &mut Writer::new(protocol, reply));
-            return Ok(());
-        }
         let (start, watch, mut has_ended) = (reply.len(), self.reach.own.runner.accounts.begin(spec, args), true);
         match spec.atomic_role() {
             AtomicRole::Keyed if spec.has_patterns() => self.sort(spec, args, protocol, reply)?,

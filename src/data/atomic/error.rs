@@ -8,7 +8,7 @@ use crate::data::moved::MOVED;
 
 const CORE_LOST: &str =
     "UNKNOWN a core has stopped or failed during this command; a part may have been done: read to find out";
-/// The nodes of all releases send a script again at this very text.
+/// Other nodes send a script again at this very text.
 pub(crate) const NO_LOG: &str = "TRYAGAIN this core does not use the log of the shard at present";
 const LATE: &str = "TRYAGAIN other transactions have kept the keys of this one locked for too long, or one of its \
     shards is changing its primary; nothing was done";

@@ -23,7 +23,7 @@ pub(crate) struct KeyListing {
     pub(crate) extent: ListingExtent,
 }
 
-/// See [`KeyListing`]. A step needs cluster version 9, and a sample is only for the cores of a node that is alone.
+/// See [`KeyListing`]. A sample is only for the cores of a node that is alone.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ListingExtent {
     /// The number of its keys.

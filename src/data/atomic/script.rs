@@ -31,19 +31,14 @@ use crate::data::progress::note_progress;
 /// An interpreter gets half of the memory for clients, within these bounds.
 const LEAST_MEMORY: usize = 8 << 20;
 const MOST_MEMORY: usize = 64 << 20;
-/// Before cluster version 8, a core that is silent for twice as long loses its primaries.
-const TIME_IN_CLUSTER: Duration = Duration::from_millis(200);
-/// For a second after a script has used that up, each gets so much: many endless ones must not silence the core.
-const TIME_AFTER_RUNAWAY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_millis(10));
+/// The time for the body of a library.
+const TIME_OF_LIBRARY: Duration = Duration::from_millis(200);
 /// From then on a script counts as slow.
 const MOMENT: Duration = Duration::from_millis(1);
 
 const KILLED: &str = "ERR Script killed by user with SCRIPT KILL; nothing was done";
 const TOO_LONG: &str =
     "ERR the script has run for longer than script-time-limit; nothing was done: work in several calls";
-const TOO_LONG_FOR_CLUSTER: &str = "ERR the script has run for longer than script-time-limit, or than the 200 ms that \
-    this cluster's version allows (10 ms just after such a script); nothing was done: work in several calls, or run \
-    `gridkv-node admin upgrade`";
 const TOO_LARGE: &str = "OOM the scripts of a core have 64 MiB, or half of maxmemory-clients, and this one needs \
     more; nothing was done: work in several calls";
 
@@ -51,7 +46,6 @@ const TOO_LARGE: &str = "OOM the scripts of a core have 64 MiB, or half of maxme
 #[derive(Default)]
 pub(super) struct CoreInterpreter {
     idle: Cell<Option<Box<Interpreter>>>,
-    last_runaway: Cell<Option<Instant>>,
     watch: Rc<RefCell<ScriptWatch>>,
 }
 
@@ -61,8 +55,6 @@ struct ScriptWatch {
     /// `None` between scripts.
     began: Option<Instant>,
     allowed: Duration,
-    /// Other nodes go by the clock: once that is over, a tenth of the CPU time is enough.
-    has_peers: bool,
     may_be_killed: bool,
     /// Those of this core's node. It stays from script to script, because all cores share its count of references.
     known: Option<Arc<KnownScripts>>,
@@ -71,11 +63,10 @@ struct ScriptWatch {
 }
 
 impl ScriptWatch {
-    fn begin(&mut self, now: Instant, allowed: Duration, has_peers: bool, known: Option<&Arc<KnownScripts>>) {
+    fn begin(&mut self, now: Instant, allowed: Duration, known: Option<&Arc<KnownScripts>>) {
         // A panic may have skipped the end of the last script.
         self.end();
-        (self.began, self.allowed, self.has_peers, self.may_be_killed) =
-            (Some(now), allowed, has_peers, known.is_some());
+        (self.began, self.allowed, self.may_be_killed) = (Some(now), allowed, known.is_some());
         if self.known.is_none() {
             self.known = known.cloned();
         }
@@ -93,8 +84,7 @@ impl ScriptWatch {
         if kills != kills_before {
             return Some(ScriptStop::AtLimit(KILLED.into()));
         }
-        let most = if self.has_peers { self.allowed / 10 } else { self.allowed };
-        (elapsed > self.allowed && cpu_time() - since > most).then_some(ScriptStop::OutOfTime)
+        (elapsed > self.allowed && cpu_time() - since > self.allowed).then_some(ScriptStop::OutOfTime)
     }
 
     /// Returns the CPU time at which the script became slow.
@@ -154,7 +144,7 @@ pub(crate) fn check(source: &ScriptSource, state: &CoreState) -> Result<(), Stri
 
 /// Runs the body of a library. Returns its name and its functions.
 pub(crate) fn list_library(code: &[u8], state: &CoreState) -> Result<(String, Vec<StoredFunction>), String> {
-    state.tools.lua.watch.borrow_mut().begin(Instant::now(), TIME_IN_CLUSTER, false, None);
+    state.tools.lua.watch.borrow_mut().begin(Instant::now(), TIME_OF_LIBRARY, None);
     let library = state.tools.lua.with(&state.settings, |lua| lua.load_library(ScriptHash::of(code), code));
     state.tools.lua.watch.borrow_mut().end();
     let stored = |LibraryFunction { name, description, flags }| StoredFunction {
@@ -202,19 +192,15 @@ pub(super) fn run(
     result: &mut WorkResult,
     out: &mut Vec<u8>,
 ) -> Result<(), WorkHalt> {
-    let may_be_long = reach.settings.may_be_busy || reach.is_alone();
     let (own, memory) = (&reach.tools.lua, memory_of(reach.settings));
-    let is_wary = !may_be_long && own.last_runaway.get().is_some_and(|at| at.elapsed() < TIME_AFTER_RUNAWAY.0);
-    let in_cluster = if is_wary { TIME_AFTER_RUNAWAY.1 } else { TIME_IN_CLUSTER };
-    let allowed = reach.settings.script_time().min(if may_be_long { Duration::MAX } else { in_cluster });
     // The scripts of a transaction have one budget.
-    let allowed = allowed.saturating_sub(reach.script_time);
+    let allowed = reach.settings.script_time().saturating_sub(reach.script_time);
     let (work, start) = (reach.work, out.len());
     let began = if work.is_transaction { Instant::now() } else { reach.began };
     reach.last_error = None;
     let ran = own.with(reach.settings, |lua| {
         let keys = script_keys(args).map_err(str::to_owned)?;
-        own.watch.borrow_mut().begin(began, allowed, !may_be_long && !is_wary, work.known.as_ref());
+        own.watch.borrow_mut().begin(began, allowed, work.known.as_ref());
         let (hash, flags) = compiled(lua, &own.watch, name, function, work)?;
 
         let (keys, args, resp3) = (&args[keys.clone()], &args[keys.end..], work.protocol == Protocol::Resp3);
@@ -264,13 +250,7 @@ pub(super) fn run(
             let text = match stop {
                 ScriptStop::Halted(halt) => return Err(halt),
                 ScriptStop::Refused(text) | ScriptStop::AtLimit(text) => text,
-                ScriptStop::OutOfTime if may_be_long => TOO_LONG.to_owned(),
-                ScriptStop::OutOfTime => {
-                    if !is_wary {
-                        own.last_runaway.set(Some(Instant::now()));
-                    }
-                    TOO_LONG_FOR_CLUSTER.to_owned()
-                }
+                ScriptStop::OutOfTime => TOO_LONG.to_owned(),
             };
             if ends_transaction {
                 return Err(WorkHalt::refused(discarded(&text)));

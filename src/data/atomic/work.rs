@@ -4,11 +4,11 @@
 //!   work     fields: flags │ packed transaction │ the user's name │ rules │ texts of scripts …
 //!   result   0 reply   │   1 fields: reply, then place and arguments of each deferred command   │   2 (send the texts)
 //!            in a round of works also   3 (it needs further shards)   │   4 (a key is locked)
-//!            from version 9 on also     5 as 1, with a first field: the ticket of its messages; empty if unheard
+//!            with messages also         5 as 1, with a first field: the ticket of its messages; empty if unheard
 //!                                       6 fields: the keys that its scripts have used, and any other result
 //!            if it is monitored also    7 fields: the lines of its scripts, and any other result
-//!   flags    protocol │ is a transaction │ its limits │ is read-only │ from version 9 on: [1, for a cache [signature]]
-//!   limits   0 none │ 1 a client's │ 2 a client's, and it is monitored; earlier releases take that for 1
+//!   flags    protocol │ is a transaction │ its limits │ is read-only │ [1, for a cache [signature]]
+//!   limits   0 none │ 1 a client's │ 2 a client's, and it is monitored
 //! ```
 
 use std::borrow::Cow;
@@ -295,7 +295,7 @@ impl WorkHalt {
             WorkHalt::Error(error) => error.into(),
             WorkHalt::AllShards(name) => format!(
                 "CROSSSLOT '{name}' works on all shards, and a script in this cluster within one; nothing was done: send \
-                 it outside the script, or run gridkv-node admin upgrade"
+                 it outside the script"
             ),
             WorkHalt::TooLarge => TOO_LARGE.into(),
             WorkHalt::Beyond(_) | WorkHalt::Locked | WorkHalt::NoSource | WorkHalt::NeedsTask | WorkHalt::Asks(_) => {

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! The changes are [journal records](gridkv_engine::journal) of the kinds `Put`, `Remove` and `Clear`, and changes
-//! of collections. From cluster version 9 on, 2 is added to the kind of a question that also takes `Patch` and `Meta`.
+//! of collections. The kind of a question that also takes `Patch` and `Meta` is higher by 2.
 
 use gridkv_engine::coding::{take_array, take_u32};
 

@@ -3,3 +3,4 @@
 
 pub(super) mod directories;
 pub(super) mod old_keys;
+pub(super) mod older_cluster;

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use futures_lite::FutureExt;
-use gridkv_cluster::map::LOG_3_VERSION;
 use gridkv_cluster::quorum::Level;
 use gridkv_engine::command::{self, Spec};
 use gridkv_net::frame::FrameHead;
@@ -30,7 +29,7 @@ use crate::users::address::{APPLICATION, ClientLabel};
 use crate::{cluster, executor};
 
 const MOVE_APART: &str = "CROSSSLOT in this cluster both lists must be in one shard; nothing was done. Keep them in one \
-                          with the setting together or a hash tag, or run gridkv-node admin upgrade";
+                          with the setting together or a hash tag";
 
 impl BlockedStep<'_> {
     pub(super) fn attempt(&mut self, call: &Arc<BlockedCall>, words: &[impl AsRef<[u8]>], purpose: AttemptPurpose) {
@@ -53,10 +52,7 @@ impl BlockedStep<'_> {
     /// Runs the command of a call on some of its keys.
     pub(super) fn attempt_at(&mut self, call: &Arc<BlockedCall>, keys: Range<usize>, purpose: AttemptPurpose) {
         let is_first = !matches!(purpose, AttemptPurpose::Woken(_));
-        match self.core.replicated_log().is_none_or(|log| log.view().map.version >= LOG_3_VERSION) {
-            true => self.attempt(call, &call.command.marked_attempt(keys, is_first), purpose),
-            false => self.attempt(call, &call.command.attempt(keys, is_first), purpose),
-        }
+        self.attempt(call, &call.command.marked_attempt(keys, is_first), purpose);
     }
 
     /// Whether a pop from this key needs a transaction, because it must find keys of other shards empty at that moment.

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use gridkv_cluster::learning::{self, BARRED_FOR, Learner, Lesson, NEARLY_FULL, UseWindow, crowds_its_node};
-use gridkv_cluster::map::{LOG_3_VERSION, Placement};
+use gridkv_cluster::map::Placement;
 use gridkv_engine::Millis;
 use gridkv_engine::hash::ShardId;
 use gridkv_engine::together::layout::{GroupLayout, LearnedRule, RuleSet};
@@ -65,11 +65,6 @@ fn shard_of_group(layout: &GroupLayout, rule: &LearnedRule) -> ShardId {
     layout.keyspace.shard(layout.keyspace.locate(&rules.inner(rule.database, &rule.stem)))
 }
 
-/// Whether every program that may get the layout knows groups of their own.
-fn knows_own_groups(core: &CoreRc) -> bool {
-    !core.clustered || core.replicated_log().is_some_and(|log| log.view().map.version >= LOG_3_VERSION)
-}
-
 fn shown(rules: &[LearnedRule]) -> String {
     Vec::from_iter(rules.iter().map(|rule| escaped(&rule.stem))).join(" ")
 }
@@ -124,8 +119,7 @@ impl NodeLearner {
         if now < self.waits_until || layout.moves.len() > 1 || !layout.obstacle.is_empty() {
             return Ok(());
         }
-        for mut lesson in lessons {
-            lesson.apart.take_if(|_| !knows_own_groups(core));
+        for lesson in lessons {
             self.learn(core, &lesson, limit).await?;
         }
         if !unused.is_empty() && now >= self.ends_none_until && self.survey(core, &[], &unused).await?.is_some() {

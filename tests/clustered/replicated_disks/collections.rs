@@ -178,8 +178,7 @@ fn a_leaderless_cluster_takes_no_collection_from_a_client_or_from_a_directory() 
     let three = support::Cluster::of_three_with(&["--replication", "leaderless"]);
     three.nodes.iter().for_each(assert_refuses);
     let admin = ["admin", "--node", &three.nodes[0].resp.to_string()];
-    for order in [&["upgrade"][..], &["replication", "log"]] {
-        until("the cluster switches", || refused(&[&admin[..], order].concat()).status.success().then_some(()));
-    }
+    let order = [&admin[..], &["replication", "log"]].concat();
+    until("the cluster switches", || refused(&order).status.success().then_some(()));
     until("it takes a list", || (!ask(&mut three.nodes[1].connect(), "RPUSH list item").is_error()).then_some(()));
 }

@@ -46,7 +46,7 @@ fn feed(bytes: &[u8]) {
 fn scans(bytes: &[u8]) {
     match [true, false].map(|has_all_keys| scan_cursor::read(bytes, has_all_keys)) {
         [Ok(from), Err(_)] => {
-            assert_eq!(scan_cursor::write(bytes, Some(from), true).unwrap().to_string().as_bytes(), bytes)
+            assert_eq!(scan_cursor::write(Some(from), true).to_string().as_bytes(), bytes)
         }
         [wide, narrow] => assert_eq!(wide, narrow),
     }

@@ -954,7 +954,6 @@ const _: () = { fn f(v: &gridkv::cluster::Map) { let gridkv::cluster::Map { vote
 const _: () = { fn f(v: &gridkv::cluster::Map) { let gridkv::cluster::Map { next_voters: x, .. } = v else { return }; let _: *const Vec<gridkv::cluster::NodeNo> = x; } };
 const _: () = { fn f(v: &gridkv::cluster::Map) { let gridkv::cluster::Map { next_no: x, .. } = v else { return }; let _: *const u16 = x; } };
 const _: () = { fn f(v: &gridkv::cluster::Map) { let gridkv::cluster::Map { placements: x, .. } = v else { return }; let _: *const Vec<gridkv::cluster::Placement> = x; } };
-const _: () = { fn f() -> gridkv::cluster::Map { gridkv::cluster::Map { cluster: any(), epoch: any(), seed: any(), quorums: any(), members: any(), voters: any(), next_voters: any(), next_no: any(), placements: any() } } };
 const _: () = { fn f<'this>(a0: &'this gridkv::cluster::Map) -> bool { <gridkv::cluster::Map>::is_on_disk(a0) } };
 const _: () = { fn f<'this>(a0: &'this gridkv::cluster::Map, a1: gridkv::cluster::NodeNo) -> Option<&'this gridkv_cluster::map::Member> { <gridkv::cluster::Map>::member(a0, a1) } };
 const _: () = { fn f<'this>(a0: &'this gridkv::cluster::Map, a1: gridkv::cluster::NodeId) -> Option<&'this gridkv_cluster::map::Member> { <gridkv::cluster::Map>::life_of(a0, a1) } };
@@ -984,7 +983,6 @@ const _: () = { fn f(v: &gridkv::cluster::Placement) { let gridkv::cluster::Plac
 const _: () = { fn f(v: &gridkv::cluster::Placement) { let gridkv::cluster::Placement { joining: x, .. } = v else { return }; let _: *const Option<gridkv::cluster::NodeNo> = x; } };
 const _: () = { fn f(v: &gridkv::cluster::Placement) { let gridkv::cluster::Placement { leaving: x, .. } = v else { return }; let _: *const Option<gridkv::cluster::NodeNo> = x; } };
 const _: () = { fn f(v: &gridkv::cluster::Placement) { let gridkv::cluster::Placement { losses: x, .. } = v else { return }; let _: *const u32 = x; } };
-const _: () = { fn f() -> gridkv::cluster::Placement { gridkv::cluster::Placement { epoch: any(), replicas: any(), stage: any(), joining: any(), leaving: any(), losses: any() } } };
 const _: () = { fn f<'this>(a0: &'this gridkv::cluster::Placement) -> Vec<gridkv_cluster::map::Replica> { <gridkv::cluster::Placement>::read_set(a0) } };
 const _: () = { fn f<'this>(a0: &'this gridkv::cluster::Placement) -> Vec<gridkv_cluster::map::Replica> { <gridkv::cluster::Placement>::new_set(a0) } };
 const _: () = { fn f<'this>(a0: &'this gridkv::cluster::Placement, a1: gridkv::cluster::NodeNo) -> bool { <gridkv::cluster::Placement>::names(a0, a1) } };

@@ -176,24 +176,6 @@ fn the_cursors_of_a_cluster_survive_lua() {
     assert_walks_survive_lua(&mut Cluster::of_three().nodes[0].connect());
 }
 
-/// Release 1152e539 numbers the same positions with 53 bits.
-#[test]
-fn a_walk_goes_on_from_the_long_cursor_of_an_earlier_release() {
-    let node = Node::with_cores(2);
-    let client = &mut node.connect();
-    eval(client, "for n = 1, 2000 do redis.call('SET', n, 1) redis.call('SADD', 'set', 'm' .. n) end", &[]);
-    for (command, shift) in [("SCAN", 21), ("SSCAN set", 29)] {
-        let mut step = |cursor: u64| {
-            let reply = ask(client, &format!("{command} {cursor} COUNT 300"));
-            (text(&reply.elements()[0]).parse::<u64>().unwrap(), reply.elements()[1].clone())
-        };
-        let (short, _) = step(0);
-        let ((next, found), (after_long, found_by_long)) = (step(short), step(short << shift));
-        assert_eq!(found, found_by_long, "{command}");
-        assert_eq!(step(next).1, step(after_long).1, "{command}");
-    }
-}
-
 /// The next line of a monitor, from its database on; a client's address is left out.
 fn shown(monitor: &mut Client) -> String {
     let line = text(&monitor.receive());

@@ -13,7 +13,7 @@ pub(super) struct FedEdits<'a> {
     pub(super) kind: CollectionKind,
     /// Whether they begin at an empty collection.
     pub(super) is_new: bool,
-    /// False if further pieces of its copy must follow. Nodes before 0.1.2 do not tell.
+    /// False if further pieces of its copy must follow. `None` if the feed does not tell.
     pub(super) is_whole: Option<bool>,
     pub(super) version: u64,
     pub(super) expires_at: u64,

@@ -71,16 +71,13 @@ pub(super) struct ExportSource {
     pub(super) link: ServerLink,
     /// When its facts were asked for.
     asked_at: Instant,
-    /// The options of `CHANGES`, the newest last, without those that an older release has refused.
-    options: &'static [[&'static str; 2]],
     takes_reports: bool,
 }
 
 impl ExportSource {
     pub(super) fn open(access: &NodeAccess) -> Result<ExportSource, ServerFault> {
         let link = ServerLink::open(access, ServerRole::Node)?;
-        let options = &[["STRINGS", "PATCHED"], ["PIECES", "MARKED"]];
-        let mut source = ExportSource { link, asked_at: Instant::now(), options, takes_reports: true };
+        let mut source = ExportSource { link, asked_at: Instant::now(), takes_reports: true };
         source.check().map(|()| source)
     }
 
@@ -133,17 +130,8 @@ impl ExportSource {
     /// The reply of `CHANGES`, which may be an error.
     pub(super) fn changes(&mut self, cursor: Option<&str>, may_wait: bool) -> Result<ServerReply, ServerFault> {
         let wait: &[&dyn CommandWord] = if may_wait { &[&"BLOCK", &"200"] } else { &[] };
-        let cursor = cursor.unwrap_or("0");
-        loop {
-            let mut words = [&[&"CHANGES" as &dyn CommandWord, &cursor][..], wait].concat();
-            words.extend(self.options.as_flattened().iter().map(|word| word as &dyn CommandWord));
-            let reply = self.link.attempt(&words)?;
-            if !reply.error().is_some_and(|error| error.starts_with("ERR syntax"))
-                || self.options.split_off_last().is_none()
-            {
-                return Ok(reply);
-            }
-        }
+        let options: &[&dyn CommandWord] = &[&"STRINGS", &"PATCHED", &"PIECES", &"MARKED"];
+        self.link.attempt(&[&[&"CHANGES" as &dyn CommandWord, &cursor.unwrap_or("0")][..], wait, options].concat())
     }
 
     /// Those of the keys that it does not have now.

@@ -85,7 +85,7 @@ fn all_voters_that_restart_at_once_come_up() {
 }
 
 #[test]
-fn only_members_call_each_other_at_any_cluster_version() {
+fn only_members_call_each_other() {
     let (mut logged, mut old) = (on_disk(), World::default());
     old.three();
     let received = |world: &mut World| {

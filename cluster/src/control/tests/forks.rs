@@ -19,7 +19,7 @@ fn parted(further: usize, planted: Planted) -> (World, [Arc<Map>; 2]) {
         assert!(world.run_until(9_000, |world| nodes.iter().all(|&n| is_member(world, n))));
         for _ in 0..further {
             let (now, mut out) = (world.clock(), ControlOutput::default());
-            world.nodes.get_mut(&peer(1)).unwrap().propose(now, 0, MapProposal::Replicas(3), &mut out);
+            world.nodes.get_mut(&peer(1)).unwrap().propose(now, 0, MapChange::Replicas(3), &mut out);
             world.act(peer(1), out);
             world.run_until(50, |_| false);
         }

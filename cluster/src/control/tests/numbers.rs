@@ -29,18 +29,6 @@ fn a_node_restarts_through_the_turns_of_numbers_that_are_in_use() {
     assert!(world.nodes[&peer(3)].me() < NodeNo(100));
 }
 
-#[test]
-fn a_node_is_not_turned_away_by_an_older_program_that_has_no_number_for_it() {
-    for (highest, is_refused) in [(7, false), (HIGHEST_VERSION, true)] {
-        let world = run_out();
-        let mut control = Control::new(settings(seeds(), candidate(4, 1)), Remembered::default(), 5);
-        let refusal = Body::Refused { boot: 1, why: "the cluster has 1024 members, which is the most".into() };
-        let bytes = world.nodes[&peer(1)].life.envelope(refusal);
-        control.on_peer_message(world.clock(), highest, &bytes, &mut ControlOutput::default());
-        assert_eq!(control.joining.is_refused(), is_refused);
-    }
-}
-
 /// The second node has slept for a lap. Meanwhile a fourth one has got the number of the third.
 #[test]
 fn lives_with_one_number_are_not_taken_for_each_other() {

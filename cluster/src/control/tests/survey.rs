@@ -7,8 +7,8 @@ fn peer(n: u16) -> SocketAddr {
     candidate(n, 0).peer
 }
 
-fn three(old: &[u16]) -> World {
-    let mut world = World { old: old.iter().copied().map(peer).collect(), ..World::default() };
+fn three() -> World {
+    let mut world = World::default();
     for n in 1..=3 {
         world.start(n, 1, if n == 1 { founder() } else { seeds() });
         assert!(world.run_until(5_000, |world| world.nodes[&peer(n)].me() != NodeNo(0)));
@@ -35,7 +35,7 @@ fn report(world: &mut World, fault: Option<NodeFault>) {
 
 #[test]
 fn a_report_that_was_begun_before_a_question_does_not_answer_it() {
-    let world = &mut three(&[]);
+    let world = &mut three();
     for _ in 0..2 {
         ask(world);
         world.run_until(20, |_| false);
@@ -50,7 +50,7 @@ fn a_report_that_was_begun_before_a_question_does_not_answer_it() {
 
 #[test]
 fn a_lost_question_is_repeated_and_a_silent_member_is_named() {
-    let world = &mut three(&[]);
+    let world = &mut three();
     world.cut = vec![(peer(1), peer(2)), (peer(1), peer(3))];
     ask(world);
     world.run_until(20, |_| false);
@@ -59,14 +59,4 @@ fn a_lost_question_is_repeated_and_a_silent_member_is_named() {
     report(world, None);
     assert!(world.surveys.is_empty() && world.run_until(SURVEY_MS, |world| !world.surveys.is_empty()));
     assert_eq!((world.surveys[0].reports.len(), &world.surveys[0].silent), (2, &[NodeNo(3)].into()));
-}
-
-#[test]
-fn an_older_program_is_only_asked_whether_it_is_there() {
-    let mut world = three(&[3]);
-    ask(&mut world);
-    world.run_until(150, |_| false);
-    assert_eq!(world.wants_health, [peer(1), peer(2)]);
-    report(&mut world, None);
-    assert_eq!((world.surveys[0].reports.len(), world.surveys[0].silent.len()), (3, 0));
 }

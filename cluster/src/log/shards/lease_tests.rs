@@ -12,7 +12,7 @@ use crate::ids::NodeNo;
 use crate::log::RequestKind;
 use crate::log::lease::LeaseBonds;
 use crate::log::testing::TrioWorld;
-use crate::map::{LOG_2_VERSION, Map, Placement, Stage};
+use crate::map::{Map, Placement, Stage};
 use crate::outbox::Outbox;
 use crate::planted::{Bug, Planted};
 use crate::quorum::Level;
@@ -169,21 +169,6 @@ fn a_move_ends_only_after_the_leases_of_its_old_set() {
             (placement.stage, placement.leaving) = (Stage::Normal, None);
         });
     });
-}
-
-#[test]
-fn no_core_asks_for_a_lease_before_the_upgrade() {
-    for (planted, asks) in [(Planted::default(), false), (Planted::with(Bug::LeasesBeforeUpgrade), true)] {
-        let story = &mut LeaseStory::new(planted, &[]);
-        let map = Map::clone(&story.log(HOLDER).view().map);
-        story.world.adopt(Map { epoch: map.epoch + 1, version: LOG_2_VERSION, ..map.clone() });
-        story.readers = vec![HOLDER];
-        story.run(5);
-        assert_eq!(story.log(PRIMARY).core.bonds.next_end().is_some(), asks);
-        story.world.adopt(Map { epoch: map.epoch + 2, ..map });
-        story.run(5);
-        assert!(story.reads(HOLDER));
-    }
 }
 
 #[test]

@@ -15,7 +15,7 @@ use crate::log::lease::LeaseEnds;
 use crate::log::links::LinkIndex;
 use crate::log::shard::SectionSource;
 use crate::log::wire::{LeaseQuestion, LogSection, LogWireError, pack_grant, unpack_grants, unpack_shards};
-use crate::map::{LOG_3_VERSION, MAX_COPIES, Stage, majority};
+use crate::map::{MAX_COPIES, Stage, majority};
 use crate::planted::Bug;
 use crate::quorum::Level;
 use crate::spanning::moving::is_below_floor;
@@ -39,9 +39,8 @@ impl LeasedRead {
 impl LogShards {
     /// Sets whether this core's reads use leases. It answers the questions of others in any case.
     pub fn set_leases(&mut self, store: &mut Store, is_wanted: bool) {
-        let may = self.view.map.version >= LOG_3_VERSION || self.core.planted.has(Bug::LeasesBeforeUpgrade);
         self.core.leases.is_wanted = is_wanted;
-        self.core.leases.switch(store, is_wanted && may);
+        self.core.leases.switch(store, is_wanted);
     }
 
     /// Whether they do. The driver must then call [`LogShards::set_lease_clock`].
@@ -290,7 +289,7 @@ impl LogShards {
     /// An earlier process of this node may have been bound until just before this one began.
     pub(super) fn respect_predecessor(&mut self, now: Millis) {
         let until = self.core.limits.started_at + self.core.limits.bond_ms();
-        let may_have_peers = self.view.map.version >= LOG_3_VERSION && self.core.links.sharing().next().is_some();
+        let may_have_peers = self.core.links.sharing().next().is_some();
         if now < until && may_have_peers && !self.core.planted.has(Bug::RestartForgets) {
             self.core.bonds.add_unknown(until);
         }

@@ -9,8 +9,6 @@
 //! | a node's heartbeat is missing | those on that node |
 //! | a core is stuck | those on that core |
 //! | a peer is *held up*: it has asked another core, and got no echo | all, for a failover needs the doubts of a majority |
-//!
-//! Before cluster version 8 there are no such heartbeats, and no core rests.
 
 use gridkv_engine::Millis;
 
@@ -18,7 +16,6 @@ use super::LogShards;
 use crate::busy::{BusyNotice, CoreStall, NOTICE_MS};
 use crate::ids::NodeNo;
 use crate::log::links::{CoreLink, HEARTBEAT_MS};
-use crate::map::LOG_2_VERSION;
 use crate::planted::Bug;
 
 /// A core at rest ticks at the multiples of this time.
@@ -84,16 +81,15 @@ impl LogShards {
 
     /// Lets time pass on the links. Returns how many shards this tick must look at: all or none.
     pub(super) fn begin_tick(&mut self, now: Millis) -> usize {
-        let (ran_ms, may_rest) = (self.listened_ms(now), self.view.map.version >= LOG_2_VERSION);
+        let ran_ms = self.listened_ms(now);
         if self.is_stirred() {
             self.rest.stirred_at = now;
         }
-        let is_calm = self.rest.stirred_at + CALM_MS <= now && !self.core.links.iter().any(CoreLink::is_asked);
-        let rests = may_rest && is_calm;
+        let rests = self.rest.stirred_at + CALM_MS <= now && !self.core.links.iter().any(CoreLink::is_asked);
         (self.ticked_at, self.rest.has_begun) = (now, rests);
         (self.rest.is_alerted, self.rest.traffic) = (false, self.core.links.traffic());
         self.wait_for_busy_peers(ran_ms);
-        self.core.links.on_tick(now, ran_ms, may_rest, rests);
+        self.core.links.on_tick(now, ran_ms, rests);
         self.is_busy = self.core.links.iter().any(|link| link.follows && (!link.is_alive || link.holds_up()));
         self.on_hand_over_tick(ran_ms);
         if rests && now < self.rest.walked_at + WALK_MS {
@@ -139,12 +135,9 @@ mod tests {
 
     use super::*;
     use crate::log::testing::TrioWorld;
-    use crate::map::Map;
 
-    fn idle_world(version: u16) -> TrioWorld {
+    fn idle_world() -> TrioWorld {
         let mut world = TrioWorld::new([64 << 20; 3], EvictionPolicy::NoEviction);
-        let map = &world.nodes[0].0.view.map;
-        world.adopt(Map { version, epoch: map.epoch + 1, ..Map::clone(map) });
         world.run(10, 5);
         world.run(2000, 0);
         world
@@ -169,15 +162,13 @@ mod tests {
     }
 
     #[test]
-    fn idle_cores_send_nothing_unless_older_programs_may_expect_heartbeats() {
-        assert_eq!(count(&mut idle_world(LOG_2_VERSION), 3000), (0, 3 * 6));
-        // One heartbeat in a second asks for an echo, which measures the distance.
-        assert_eq!(count(&mut idle_world(LOG_2_VERSION - 1), 3000), (6 * (30 + 3), 3 * 30));
+    fn idle_cores_send_nothing() {
+        assert_eq!(count(&mut idle_world(), 3000), (0, 3 * 6));
     }
 
     #[test]
     fn a_missing_heartbeat_alone_causes_no_doubt() {
-        let world = &mut idle_world(LOG_2_VERSION);
+        let world = &mut idle_world();
         for _ in 0..30 {
             world.nodes[0].0.on_unheard(world.now.mono, NodeNo(2));
             world.run(NOTICE_MS, 0);
@@ -188,7 +179,7 @@ mod tests {
 
     #[test]
     fn a_core_at_rest_doubts_a_primary_half_a_second_after_its_last_heartbeat() {
-        let world = &mut idle_world(LOG_2_VERSION);
+        let world = &mut idle_world();
         assert_eq!(doubt_after(world, 2000), None, "the heartbeats of its node speak for it");
         world.nodes[0].0.on_unheard(world.now.mono, NodeNo(2));
         assert!(doubt_after(world, 2000).is_some_and(|ms| (250..=300).contains(&ms)));
@@ -196,7 +187,7 @@ mod tests {
 
     #[test]
     fn a_request_on_a_silent_link_holds_its_core_up_and_then_causes_a_doubt() {
-        let world = &mut idle_world(LOG_2_VERSION);
+        let world = &mut idle_world();
         world.run(1, 20);
         assert_eq!((doubt_after(world, 200), world.nodes[0].0.is_held_up()), (None, false));
         assert_eq!((doubt_after(world, 100), world.nodes[0].0.is_held_up()), (None, true));

@@ -9,9 +9,8 @@ use crate::ids::LogPosition;
 use crate::log::parts::ReplyHead;
 use crate::log::record::{LogRecord, RecordKind};
 use crate::log::testing::TrioWorld;
-use crate::log::wire::{BatchHead, LogSection, ReplyKind, StreamPlace};
+use crate::log::wire::{BatchHead, LogSection, ReplyKind};
 use crate::log::worth::{CopyWorth, ReturnedCopy};
-use crate::map::LOG_VERSION;
 use crate::outbox::Class;
 use crate::replication::Replication;
 
@@ -70,34 +69,9 @@ fn usual_requests_need_no_turn_of_a_shard_and_reads_no_section() {
 }
 
 #[test]
-fn a_cluster_of_version_7_gets_no_message_of_a_stream() {
-    let mut world = TrioWorld::new([0; 3], EvictionPolicy::NoEviction);
-    let map = world.nodes[0].0.view().map.clone();
-    world.adopt(Map { version: LOG_VERSION, epoch: map.epoch + 1, ..(*map).clone() });
-    world.messages.clear();
-    for kind in [RequestKind::Blind, RequestKind::Read, RequestKind::Read] {
-        begin(&mut world, kind, 0..100, |_| true);
-        for _ in 0..5 {
-            world.run(1, 0);
-            for (.., message) in &world.messages {
-                let bytes = &mut &message[..];
-                assert_eq!(BatchHead::read(bytes).unwrap().place, StreamPlace::Unnumbered);
-                while !bytes.is_empty() {
-                    use LogSection::{At, Pause, Receipt, Record};
-                    let (.., section) = LogSection::read(bytes).unwrap();
-                    assert!(!matches!(section, Record(_) | Pause | Receipt { .. } | At { promises: true, .. }));
-                }
-            }
-        }
-    }
-    assert_eq!((world.runner.ended, world.runner.found), (300, 200));
-}
-
-#[test]
 fn reads_without_a_promise_ask_once_for_each_shard_and_turn() {
     let mut world = warm_world();
-    let map = world.nodes[0].0.view().map.clone();
-    world.adopt(Map { version: LOG_VERSION, epoch: map.epoch + 1, ..(*map).clone() });
+    world.nodes.iter_mut().for_each(|(log, _)| log.core.limits.streamed_records = 0);
     world.run(100, 0);
     world.nodes[0].0.shards[1].on_pause();
     let (before, ended) = (counts(&world).1, world.runner.ended);
@@ -218,7 +192,7 @@ fn a_long_reply_waits_for_a_busy_peer_and_for_no_other() {
             if is_busy {
                 links[link].on_busy(true);
             }
-            links.on_tick(10 * tick, 10, false, false);
+            links.on_tick(10 * tick, 10, false);
         }
         assert_eq!(links[link].is_answering(7), is_busy);
     }

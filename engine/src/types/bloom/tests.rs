@@ -3,7 +3,6 @@
 use super::*;
 use crate::collection::tests::EditDice;
 use crate::collection::{CollectionChange, CollectionEdit, Element};
-use crate::command::resolve;
 use crate::command::testing::Console;
 use crate::hlc::Hlc;
 use crate::journal::Changes;
@@ -323,26 +322,6 @@ fn no_payload_and_no_elements_make_a_command_panic() {
         let payload = console.run("DUMP f");
         assert_eq!(console.run(&format!("RESTORE f 0 {payload} REPLACE")), "OK");
     }
-}
-
-#[test]
-fn a_cluster_below_version_10_gets_no_filter_by_any_command() {
-    let payload = [&[7], &redis_value(4, 5)[..], &[0; 10]].concat();
-    let lines: [&[&[u8]]; 7] = [
-        &[b"BF.ADD", b"f", b"a"],
-        &[b"RESTORE", b"f", b"0", &payload],
-        &[b"RESTORE", b"f", b"0", b"\xf1\x78 and the rest"],
-        &[b"RESTORE-ASKING", b"f", b"0", &payload],
-        &[b"RESTOREPART", b"f", b"NX", b"", b"\x08"],
-        &[b"APPLYEDITS", b"f", b"\x08"],
-        &[b"APPLYEDITS", b"f", b"\x01", b"\x08"],
-    ];
-    for args in lines {
-        let needed = [9, 10].map(|version| resolve(args).unwrap().novelty(args, version).map(|(_, needed)| needed));
-        assert_eq!(needed, [Some(10), None], "{args:?}");
-    }
-    let args: &[&[u8]] = &[b"APPLYEDITS", b"f", b"\x01"];
-    assert_eq!(resolve(args).unwrap().novelty(args, 7), None);
 }
 
 #[test]

@@ -222,10 +222,3 @@ pub(super) fn run(
         }
     }
 }
-
-/// The name of that option, if a command has it behind its keys.
-pub(super) fn count_option(args: &[&[u8]]) -> Option<&'static str> {
-    let first = if is(args[0], "zunion") || is(args[0], "zinter") { 2 } else { 3 };
-    let options = &args[movable::counted("", args, first, 1).ok()?.end..];
-    options.windows(2).any(|pair| is(pair[0], "aggregate") && is(pair[1], "count")).then_some("AGGREGATE COUNT")
-}

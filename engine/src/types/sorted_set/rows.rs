@@ -35,15 +35,11 @@ pub(crate) const ROWS: &[Spec] = &commands! {
     252 "zmpop" -4 "write movablekeys" (2 0 1 "RW access delete", Counted) "" {"pops first_found returns_elements"} Shard, Some(zmpop), writes("", Update, Unsent); "sorted-set" "7.0.0" "O(M log N) with M of N members" "Takes members from the first of some keys that has any."
     253 "zrandmember" -2 "readonly" (1 1 1 "RO access") "" ["varies"] Key, Some(zrandmember); "sorted-set" "6.2.0" "O(M log N) with M of N members" "Members chosen at random."
     254 "zscan" -3 "readonly" (1 1 1 "RO access") "" ["varies"] Key, Some(zscan); "sorted-set" "2.8.0" "O(1) for a step; O(N) with N members for all" "Members and scores, step by step."
-    255 "zunion" -3 "readonly movablekeys" (2 0 1 "RO access", Counted) "" Shard, Some(algebra::run, "zunion", Union, Listed),
-        option_needs(10, algebra::count_option); "sorted-set" "6.2.0" "O(N log N) with N members of all keys" "The members that any of some keys has."
-    256 "zunionstore" -4 "write denyoom movablekeys" (1 1 1 "OW update" "RO access", StoreCounted) "" {"sliced"} Shard, Some(algebra::run, "zunionstore", Union, Stored), writes("z:zunionstore", Update, Derived)
-        option_needs(10, algebra::count_option); "sorted-set" "2.0.0" "O(N log N) with N members of all keys" "Stores the members that any of some keys has."
-    257 "zinter" -3 "readonly movablekeys" (2 0 1 "RO access", Counted) "" Shard, Some(algebra::run, "zinter", Intersection, Listed),
-        option_needs(10, algebra::count_option); "sorted-set" "6.2.0" "O(N log N) with N members of all keys" "The members that all of some keys have."
+    255 "zunion" -3 "readonly movablekeys" (2 0 1 "RO access", Counted) "" Shard, Some(algebra::run, "zunion", Union, Listed); "sorted-set" "6.2.0" "O(N log N) with N members of all keys" "The members that any of some keys has."
+    256 "zunionstore" -4 "write denyoom movablekeys" (1 1 1 "OW update" "RO access", StoreCounted) "" {"sliced"} Shard, Some(algebra::run, "zunionstore", Union, Stored), writes("z:zunionstore", Update, Derived); "sorted-set" "2.0.0" "O(N log N) with N members of all keys" "Stores the members that any of some keys has."
+    257 "zinter" -3 "readonly movablekeys" (2 0 1 "RO access", Counted) "" Shard, Some(algebra::run, "zinter", Intersection, Listed); "sorted-set" "6.2.0" "O(N log N) with N members of all keys" "The members that all of some keys have."
     258 "zinterstore" -4 "write denyoom movablekeys" (1 1 1 "OW update" "RO access", StoreCounted) "" {"sliced"} Shard, Some(algebra::run, "zinterstore", Intersection, Stored),
-        writes("z:zinterstore", Update, Derived)
-        option_needs(10, algebra::count_option); "sorted-set" "2.0.0" "O(N log N) with N members of all keys" "Stores the members that all of some keys have."
+        writes("z:zinterstore", Update, Derived); "sorted-set" "2.0.0" "O(N log N) with N members of all keys" "Stores the members that all of some keys have."
     259 "zintercard" -3 "readonly movablekeys" (2 0 1 "RO access", Counted) "" Shard, Some(algebra::run, "zintercard", Intersection, Counted); "sorted-set" "7.0.0" "O(N log N) with N members of all keys" "Counts the members that all of some keys have."
     260 "zdiff" -3 "readonly movablekeys" (2 0 1 "RO access", Counted) "" Shard, Some(algebra::run, "zdiff", Difference, Listed); "sorted-set" "6.2.0" "O(N log N) with N members of all keys" "The members that only the first of some keys has."
     261 "zdiffstore" -4 "write denyoom movablekeys" (1 1 1 "OW update" "RO access", StoreCounted) "" {"sliced"} Shard, Some(algebra::run, "zdiffstore", Difference, Stored), writes("z:zdiffstore", Update, Derived); "sorted-set" "6.2.0" "O(N log N) with N members of all keys" "Stores the members that only the first of some keys has."

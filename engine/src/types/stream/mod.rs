@@ -31,10 +31,10 @@ pub(super) use groups::{create, create_consumer, delete_consumer, destroy, set_i
 pub(super) use inspect::{info_consumers, info_groups, info_stream, xpending};
 pub use read::IN_XREADGROUP;
 pub(crate) use read::MARK_OPTION;
-pub(crate) use read::{StreamsRequest, claim_option, claimable, reads_few, xlen, xrange, xread, xreadgroup, xrevrange};
+pub(crate) use read::{StreamsRequest, claimable, reads_few, xlen, xrange, xread, xreadgroup, xrevrange};
 pub(super) use references::{xackdel, xdelex};
 pub(crate) use rows::{DESCRIPTION, ROWS};
-pub(super) use write::{plain_trim, policy_option, trims_quickly, xadd, xdel, xsetid, xtrim};
+pub(super) use write::{plain_trim, trims_quickly, xadd, xdel, xsetid, xtrim};
 
 const INVALID_ID: CommandFailure = Text("ERR Invalid stream ID specified as stream command argument");
 const NEW_CONSUMER: &[&str] = &["xgroup-createconsumer"];

@@ -523,10 +523,5 @@ fn deliver_ahead(
 pub(crate) fn reads_few(args: &[&[u8]]) -> bool {
     let few = 1..=(crate::work::MANY_ITEMS / (args.len() / 2 - 2)) as i64;
     args.windows(2).any(|pair| is(pair[0], "count") && parse_i64(pair[1]).is_some_and(|count| few.contains(&count)))
-        && claim_option(args).is_none()
-}
-
-/// The name of that option, if `XREADGROUP` has it.
-pub(crate) fn claim_option(args: &[&[u8]]) -> Option<&'static str> {
-    StreamsRequest::parse(&args[1..], true, 0).ok()?.min_idle.map(|_| "CLAIM")
+        && !StreamsRequest::parse(&args[1..], true, 0).is_ok_and(|request| request.min_idle.is_some())
 }

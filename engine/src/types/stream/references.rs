@@ -37,7 +37,7 @@ impl ReferencePolicy {
         [Self::Keep, Self::Delete, Self::Respect].into_iter().find(|policy| is(word, policy.name()))
     }
 
-    pub(super) fn name(self) -> &'static str {
+    fn name(self) -> &'static str {
         ["keepref", "delref", "acked"][self as usize]
     }
 }

@@ -10,19 +10,16 @@ pub(crate) const DESCRIPTION: TypeDescription =
 #[rustfmt::skip]
 pub(crate) const ROWS: &[Spec] = &commands! {
     281 "xadd" -5 "write denyoom fast" (1 1 1 "RW update") "" ["varies"] {"varies sliced"} Key, Some(xadd),
-        writes("t:xadd", Update, Rewritten(|it| it.edit(plain_trim(it.words)))) short_if(trims_quickly)
-        option_needs(8, policy_option); "stream" "5.0.0" "O(log N)" "Appends an entry to a stream, and may trim it."
+        writes("t:xadd", Update, Rewritten(|it| it.edit(plain_trim(it.words)))) short_if(trims_quickly); "stream" "5.0.0" "O(log N)" "Appends an entry to a stream, and may trim it."
     282 "xlen" 2 "readonly fast" (1 1 1 "RO") "" Key, Some(xlen); "stream" "5.0.0" "O(log N)" "The number of entries of a stream."
     283 "xrange" -4 "readonly" (1 1 1 "RO access") "" Key, Some(xrange); "stream" "5.0.0" "O(log N + M) with M entries returned" "The entries between two IDs."
     284 "xrevrange" -4 "readonly" (1 1 1 "RO access") "" Key, Some(xrevrange); "stream" "5.0.0" "O(log N + M) with M entries returned" "The entries between two IDs, the newest first."
     285 "xdel" -3 "write fast" (1 1 1 "RW delete") "" {"items"} Key, Some(xdel), writes("t:xdel", Update, Verbatim); "stream" "5.0.0" "O(log N) for each entry" "Removes entries by their IDs."
     286 "xtrim" -4 "write" (1 1 1 "RW delete") "" ["varies"] {"sliced"} Key, Some(xtrim),
-        writes("t:xtrim", Update, Rewritten(|it| it.edit(plain_trim(it.words)))) short_if(trims_quickly)
-        option_needs(8, policy_option); "stream" "5.0.0" "O(log N)" "Removes the oldest entries."
+        writes("t:xtrim", Update, Rewritten(|it| it.edit(plain_trim(it.words)))) short_if(trims_quickly); "stream" "5.0.0" "O(log N)" "Removes the oldest entries."
     287 "xsetid" -3 "write denyoom fast" (1 1 1 "RW update") "" Key, Some(xsetid), writes("t:xsetid", Update, Verbatim); "stream" "5.0.0" "O(log N)" "Sets the last ID and the counters of a stream."
     288 "xread" -4 "readonly blocking movablekeys" (1 0 1 "RO access", Streams(1)) "blocking" Shard, Some(xread); "stream" "5.0.0" "O(log N + M) with M entries returned" "The entries after an ID, of one stream or several."
-    289 "xreadgroup" -7 "write blocking movablekeys" (1 0 1 "RO access", Streams(4)) "blocking" {"varies sliced returns_elements"} Shard, Some(xreadgroup), writes("", Update, Unsent) short_if(reads_few)
-        option_needs(10, claim_option); "stream" "5.0.0" "O(log N) for each entry" "Delivers new entries, or its pending ones, to a consumer of a group."
+    289 "xreadgroup" -7 "write blocking movablekeys" (1 0 1 "RO access", Streams(4)) "blocking" {"varies sliced returns_elements"} Shard, Some(xreadgroup), writes("", Update, Unsent) short_if(reads_few); "stream" "5.0.0" "O(log N) for each entry" "Delivers new entries, or its pending ones, to a consumer of a group."
     290 "xack" -4 "write fast" (1 1 1 "RW update") "" {"items"} Key, Some(xack), writes("", Update, Verbatim); "stream" "5.0.0" "O(log N) for each entry" "Acknowledges pending entries."
     291 "xpending" -3 "readonly" (1 1 1 "RO access") "" ["varies"] {"timed"} Key, Some(xpending); "stream" "5.0.0" "O(log N) for each entry" "The entries that a group has delivered and nobody has acknowledged."
     292 "xclaim" -6 "write fast" (1 1 1 "RW update") "" ["varies"] {"varies items returns_elements"} Key, Some(xclaim), writes("", Update, Verbatim); "stream" "5.0.0" "O(log N) for each entry" "Gives pending entries to another consumer."
@@ -39,6 +36,6 @@ pub(crate) const ROWS: &[Spec] = &commands! {
     303 "xinfo|groups" 3 "readonly" (2 2 1 "RO access") "" Key, Some(info_groups); "stream" "5.0.0" "O(log N) for each group" "The groups of a stream."
     304 "xinfo|consumers" 4 "readonly" (2 2 1 "RO access") "" ["varies"] {"timed"} Key, Some(info_consumers); "stream" "5.0.0" "O(log N) for each consumer" "The consumers of a group."
     305 "xinfo|help" 2 "loading stale" (0 0 0) "" {"stateless"} Session, None; "stream" "5.0.0" "O(1)" "Prints this help."
-    372 "xdelex" -5 "write fast" (1 1 1 "RW delete") "" {"items"} Key, Some(xdelex), writes("", Update, Verbatim) needs(8); "stream" "8.2.0" "O(log N) for each entry and group" "Removes entries, with regard to the groups that need them."
-    373 "xackdel" -6 "write fast" (1 1 1 "RW update delete") "" {"items"} Key, Some(xackdel), writes("", Update, Verbatim) needs(8); "stream" "8.2.0" "O(log N) for each entry and group" "Acknowledges pending entries, and removes them."
+    372 "xdelex" -5 "write fast" (1 1 1 "RW delete") "" {"items"} Key, Some(xdelex), writes("", Update, Verbatim); "stream" "8.2.0" "O(log N) for each entry and group" "Removes entries, with regard to the groups that need them."
+    373 "xackdel" -6 "write fast" (1 1 1 "RW update delete") "" {"items"} Key, Some(xackdel), writes("", Update, Verbatim); "stream" "8.2.0" "O(log N) for each entry and group" "Acknowledges pending entries, and removes them."
 };

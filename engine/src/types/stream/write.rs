@@ -343,10 +343,6 @@ pub(crate) fn trims_quickly(args: &[&[u8]]) -> bool {
         || policy_of(args).is_none()
 }
 
-pub(crate) fn policy_option(args: &[&[u8]]) -> Option<&'static str> {
-    policy_of(args).map(ReferencePolicy::name)
-}
-
 /// `XADD` or `XTRIM` without the options that a replica ignores. A server makes `~` exact, but leaves its `LIMIT`.
 pub(crate) fn plain_trim<'a>(words: SentWords<'a>) -> Vec<&'a [u8]> {
     let (mut plain, mut rest) = (words[..2].to_vec(), &words[2..]);

@@ -114,9 +114,7 @@ pub struct ReplayTicket {
 impl ReplayTicket {
     /// Whether this error says that a module's command, or its value, is beyond the limits of that type.
     pub fn is_beyond_its_type(&self, error: &str) -> bool {
-        self.is_of_module
-            && ErrorCode::of(error) == ErrorCode::General
-            && FeedRefusal::of(error) != FeedRefusal::NeedsUpgrade
+        self.is_of_module && ErrorCode::of(error) == ErrorCode::General
     }
 
     /// Whether the key will be removed because of this reply, which the target must then hand back.

@@ -126,11 +126,10 @@ fn a_link_works_on_tcp_while_its_pipes_fail_and_moves_when_one_does_not() {
 }
 
 #[test]
-fn a_link_stays_on_tcp_with_a_node_of_another_choice_or_an_older_program() {
-    for (theirs, highest) in [(None, 7), (Some("third"), 7), (Some("second"), 6)] {
+fn a_link_stays_on_tcp_with_a_node_of_another_choice() {
+    for theirs in [None, Some("third")] {
         let mut client = Core::new(2, 0).choosing("second");
         let mut server = theirs.into_iter().fold(Core::new(1, 0), Core::choosing);
-        client.links.set_identity(PeerIdentity { highest, ..me(2) });
         let link = client.links.dial(server.listen(), 0);
         both(0, &mut client, &mut server, |client, _| client.up().is_some());
         talk(&mut client, &mut server, link, 4000);

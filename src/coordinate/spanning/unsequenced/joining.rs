@@ -9,7 +9,6 @@
 
 use std::time::Instant;
 
-use crate::coordinate::spanning::host::prepares;
 use crate::coordinate::spanning::lines::CoreLines;
 use crate::coordinate::work::PlacedWork;
 use crate::cores::CoreRc;
@@ -27,7 +26,6 @@ pub(in crate::coordinate::spanning) fn extend(
     let may_join = |placed: &PlacedWork| !placed.keys.is_empty() && !lines.avoids_any(hashes_of(placed), now);
     if owners.spans()
         && !owners.together.is_loose()
-        && prepares(core)
         && core.replicated_log().is_some_and(|log| !log.view().quarantined)
         && round.iter().all(may_join)
     {

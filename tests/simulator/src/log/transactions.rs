@@ -11,7 +11,7 @@ use std::task::Poll;
 use gridkv_cluster::era::{PieceReplies, push_piece};
 use gridkv_cluster::ids::NodeNo;
 use gridkv_cluster::log::{CopyRead, RequestKind};
-use gridkv_cluster::map::{LOG_5_VERSION, Map};
+use gridkv_cluster::map::{HIGHEST_VERSION, Map};
 use gridkv_cluster::planted::{Bug, Planted};
 use gridkv_cluster::quorum::Level;
 use gridkv_cluster::spanning::coordinator::{
@@ -128,7 +128,7 @@ impl TxnHost for TaskHost {
 
     /// One task in four stages its shares, in a few pieces each.
     fn stages_beyond(&self) -> Option<usize> {
-        let knows_stages = self.post.borrow().view.as_ref().is_some_and(|(map, _)| map.version >= LOG_5_VERSION);
+        let knows_stages = self.post.borrow().view.as_ref().is_some_and(|(map, _)| map.version >= HIGHEST_VERSION);
         (knows_stages && self.task % 4 == 3 && self.layout != TxnTry::CHANGES_LAYOUT).then_some(16)
     }
 

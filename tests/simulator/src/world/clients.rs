@@ -114,7 +114,7 @@ impl World {
         let Core { shards, store, out, .. } = &mut state.cores[core];
         let hash = store.locate(&name);
         let deadline = now.mono + self.options.timeout_ms;
-        let level = Level::Quorum.ordered_in(shards.view().placement_of(hash), self.options.quorums);
+        let level = Level::Quorum.ordered(shards.view().placement_of(hash), self.options.quorums);
         let prepare = Operation::Prepare { keys: &[(hash, &name)], payload: 0, deletes: false, level, deadline };
         shards.begin(now, store, token, prepare, out);
     }

@@ -31,7 +31,7 @@ use gridkv_cluster::control::{ClusterEvent, Control, ControlOutput, CoreReady};
 use gridkv_cluster::era::EraReport;
 use gridkv_cluster::hand_over::{HandOverOrder, HandOverReport};
 use gridkv_cluster::ids::{NodeId, NodeNo};
-use gridkv_cluster::map::{Map, MapChange, MapProposal, Member, Standing};
+use gridkv_cluster::map::{Map, MapChange, Member, Standing};
 use gridkv_cluster::membership;
 use gridkv_cluster::outbox::PrimaryDoubt;
 use gridkv_cluster::register::{Ballot, slots};
@@ -613,7 +613,7 @@ impl World {
         (!shells.is_empty()).then(|| *self.random.pick(&shells))
     }
 
-    pub(super) fn propose(&mut self, change: impl Into<MapProposal> + std::fmt::Debug) {
+    pub(super) fn propose(&mut self, change: MapChange) {
         let Some(shell) = self.shell() else { return };
         self.trace.note(self.time, shell, None, || format!("the operator asks for {change:?}"));
         let now = self.nodes[shell].now(self.time);

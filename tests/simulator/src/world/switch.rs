@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use gridkv_cluster::log::{LogLimits, LogRequest, RequestError, RequestKind, RequestRun, RequestRunner};
-use gridkv_cluster::map::{LOG_VERSION, MapProposal, ReplicationMode, SwitchStage, SwitchStep};
+use gridkv_cluster::map::{HIGHEST_VERSION, MapChange, ReplicationMode, SwitchStage, SwitchStep};
 use gridkv_cluster::quorum::Quorums;
 use gridkv_engine::hlc::Version;
 use gridkv_engine::record::Entry;
@@ -121,10 +121,10 @@ impl World {
         let (now, token) = (self.nodes[shell].now(self.time), self.random.next());
         let Some(plane::Plane { control, out, .. }) = &mut self.nodes[shell].plane else { return };
         let Some(map) = control.map().cloned() else { return };
-        if map.version < LOG_VERSION {
+        if map.version < HIGHEST_VERSION {
             control.upgrade(now, token, out);
         } else if map.switch_obstacle().is_none() && map.present().all(|m| control.alive().contains(&m.no)) {
-            let begin = MapProposal::Switch { epoch: map.epoch, step: SwitchStep::Begin(control.me()) };
+            let begin = MapChange::Switch { epoch: map.epoch, step: SwitchStep::Begin(control.me()) };
             control.propose(now, token, begin, out);
         }
         self.turn(shell);

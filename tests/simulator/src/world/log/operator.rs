@@ -3,7 +3,7 @@
 //! The planner alone does so only after a fault, and always chooses well. The log must be safe with any choice that
 //! the map accepts, also with a primary that is far behind.
 
-use gridkv_cluster::map::{MapChange, MapProposal, Placement, Replica, ShardStep, Stage, Standing, Transition};
+use gridkv_cluster::map::{MapChange, Placement, Replica, ShardStep, Stage, Standing, Transition};
 use gridkv_engine::hash::ShardId;
 
 use super::LogEvent;
@@ -46,7 +46,7 @@ impl World {
         }
         let is_wanted = self.healed || self.is_calm() || !self.random.chance(30);
         if is_wanted != self.newest.sequence.is_wanted {
-            self.propose(MapProposal::Sequence(is_wanted));
+            self.propose(MapChange::Sequence(is_wanted));
         }
     }
 

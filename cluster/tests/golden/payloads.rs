@@ -1,6 +1,6 @@
-//! What the messages of cluster version 8 and later carry as plain bytes: maps, layouts, lent entries and outcomes.
+//! What messages carry as plain bytes: maps, layouts, lent entries and outcomes.
 
-use gridkv_cluster::map::{CatalogLog, CatalogRecord, HIGHEST_VERSION, LOG_2_VERSION, Map};
+use gridkv_cluster::map::{CatalogLog, CatalogRecord, HIGHEST_VERSION, Map, OLDEST_VERSION};
 use gridkv_cluster::spanning::step::{ShardShare, TxnTry};
 use gridkv_engine::backend::Registry;
 use gridkv_engine::collection::{CollectionKind, Element};
@@ -15,9 +15,9 @@ use crate::samples;
 #[test]
 fn maps_with_and_without_a_catalog_have_their_recorded_bytes() {
     let catalog = Some(CatalogLog { base: 3, records: vec![CatalogRecord { id: 4, bytes: b"change".into() }] });
-    for version in LOG_2_VERSION..=HIGHEST_VERSION {
+    for version in OLDEST_VERSION..=HIGHEST_VERSION {
         let upgraded = Map { version, ..samples::map() };
-        let logged = Map { version, catalog: catalog.clone(), ..samples::map().with_log() };
+        let logged = Map { version, catalog: catalog.clone(), ..samples::logged() };
         assert_recorded(&format!("maps-{version}.txt"), &[upgraded, logged], |map, to| {
             *to = map.encode();
             assert_eq!(Map::decode(to).as_ref(), Ok(map));
