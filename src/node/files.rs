@@ -9,7 +9,7 @@ use gridkv_engine::database::Database;
 use gridkv_engine::disk::{self, BackupManifest, DataDirectory, DiskError, FileState, SHARDS_FILE};
 
 use crate::clock::{random_seed, unix_ms};
-use crate::cluster::directory::{Directory, Opened};
+use crate::cluster::directory::{Directory, Opened, map_in};
 use crate::cluster::holdings::Holdings;
 use crate::config::together::require_rules;
 use crate::config::{ClusterConfig, SCRATCH_BACKEND};
@@ -194,6 +194,10 @@ pub(super) fn remove_unused(config: &Config) {
     let (Some(data), Some(cluster @ ClusterConfig { dir: Some(dir), .. })) = (&config.data, &config.cluster) else {
         return;
     };
+    // Even to open the directory of a member would change its identity.
+    if map_in(dir).is_some() {
+        return;
+    }
     if let Err(error) =
         open_own(config, cluster).and_then(|own| change_of_backend::remove_unused(config, dir, data, &own))
     {
