@@ -26,8 +26,12 @@ jobs:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
+          # The tests that run depend on what has changed.
+          fetch-depth: 0
       - uses: ./.github/actions/prepare
       - run: .ci/run
+        env:
+          TEST_BASE: ${{ github.event.pull_request.base.sha || github.event.before }}
       - if: failure()
         uses: actions/upload-artifact@v6
         with:

@@ -27,6 +27,17 @@ fit_build() {
     fi
 }
 
+# has_changed PATH...: whether one differs from the commit $TEST_BASE, by default the last one that is a day older than
+# HEAD. Without such a commit, everything counts as changed.
+has_changed() {
+    local base=${TEST_BASE:-} newest
+    if [ -z "$base" ]; then
+        newest=$(git -C "$ROOT" log -1 --format=%ct 2>/dev/null) || return 0
+        base=$(git -C "$ROOT" log -1 --format=%H --before="@$((newest - 24 * 60 * 60))")
+    fi
+    [ -z "$base" ] || ! git -C "$ROOT" diff --quiet "$base" -- "$@" 2>/dev/null
+}
+
 # build_node [CARGO_FLAGS...]: the node that tests start. The test among the targets gives it their features.
 # shellcheck disable=SC2120 # Most callers need no more.
 build_node() {
