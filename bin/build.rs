@@ -7,7 +7,7 @@
 //! 3. git, if the repository is GridKV's own. A program that vendors GridKV has other commits.
 //!
 //! The program gets `BUILD_COMMIT`, which is `0123abcd`, `0123abcd-dirty` or empty, and `BUILD_VERSION`, such as
-//! `0.1.7 (0123abcd)`. The libraries have no such script, so a new commit compiles only the two programs again.
+//! `1.2.3 (0123abcd)`. The libraries have no such script, so a new commit compiles only the two programs again.
 
 use std::path::Path;
 use std::process::Command;

@@ -247,7 +247,7 @@ fn is_cluster(primary: &mut PrimaryReader) -> Result<Option<bool>, LinkError> {
     if found.is_some() {
         return Ok(found);
     }
-    // Before version 6, Redis has neither HELLO nor rights.
+    // Before Redis 6 there are neither HELLO nor rights.
     let slot = ask(primary, &[b"CLUSTER", b"KEYSLOT", b""])?;
     let is_none = PrimaryRefusal::of(&slot) == Some(PrimaryRefusal::NoCluster);
     Ok(slot.starts_with(':').then_some(true).or(is_none.then_some(false)))

@@ -2,6 +2,7 @@
 
 mod code;
 mod commands;
+mod history;
 mod pages;
 mod publishing;
 mod tiers;

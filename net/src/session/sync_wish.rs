@@ -8,7 +8,7 @@
 use super::commands::OwnResult;
 
 const NO_REPLICAS: &str = "ERR GridKV feeds no replica of Redis or Valkey, and SYNC is only for `redis-cli --rdb` of \
-    version 6 or later; `gridkv-node export --follow` keeps such a server up to date";
+    Redis 6 or later; `gridkv-node export --follow` keeps such a server up to date";
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SyncWish {
