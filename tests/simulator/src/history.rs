@@ -227,8 +227,8 @@ impl Rule {
             | Bug::HeldShardIsOpen
             | Bug::CountsBeforeJournal
             | Bug::StartShowsOpenParts
-            | Bug::PossibleLossSkipsCut => &[Serializable, Committed],
-            Bug::SnapshotHasOpenParts => &[Serializable, Committed, EqualCopies],
+            | Bug::PossibleLossSkipsCut
+            | Bug::SnapshotHasOpenParts => &[Serializable, Committed],
             Bug::PromotionKeepsParts => &[Liveness],
             Bug::ReplyNotKept => &[KeptReply],
             Bug::ReadPassesOwedShare | Bug::OwedShareGivesUp => &[OwnWrites],

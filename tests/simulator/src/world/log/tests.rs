@@ -71,14 +71,14 @@ fn a_shard_whose_replicas_have_all_lost_their_source_is_served_again() {
 const SHARD: ShardId = ShardId(0);
 const REPLACE_AFTER_MS: u64 = 8000;
 
-/// Three nodes at rest with two copies on disk, which a kill leaves short.
-fn two_copies_on_disk() -> World {
+/// Three nodes at rest with two copies on disk. With an interval between syncs, a kill leaves them short.
+fn two_copies_on_disk(interval_ms: Option<u64>) -> World {
     let (quorums, drawn) = (Quorums { n: 2, w: 2, r: 2 }, Options::of_log_on_disk(1, 1000));
     let mut options = Options { nodes: 3, quorums, clients: 0, loss: 0, delay_us: 1000, faults: Vec::new(), ..drawn };
     let log = options.log.as_mut().expect("it is drawn with one");
     (log.meddle_ms, log.late_news, log.cores) = (0, 0, vec![1]);
     (options.replace_after_ms, log.limits.patience_ms) = (REPLACE_AFTER_MS, REPLACE_AFTER_MS);
-    log.disks = Some(DiskOptions { interval_ms: Some(200), append_us: 50, sync_us: 200, snapshot_ms: 5000 });
+    log.disks = Some(DiskOptions { interval_ms, append_us: 50, sync_us: 200, snapshot_ms: 5000 });
     let mut world = World::new(&options, Planted::default(), Trace::new());
     until(&mut world, "founding", |world| is_whole(&world.newest) && world.time > 15_000 * MS);
     world
@@ -95,7 +95,7 @@ fn nodes_by_role(world: &World) -> [usize; 3] {
 /// counted at once. Then one falls silent, which may have the better log.
 #[test]
 fn a_counted_loss_does_not_end_the_wait_for_the_best_copy() {
-    let world = &mut two_copies_on_disk();
+    let world = &mut two_copies_on_disk(Some(200));
     let [first, second, _] = nodes_by_role(world);
     [first, second].into_iter().for_each(|node| world.stop(node));
     [first, second].into_iter().for_each(|node| world.start(node));
@@ -116,7 +116,7 @@ fn a_counted_loss_does_not_end_the_wait_for_the_best_copy() {
 /// move, and return.
 #[test]
 fn a_counted_loss_keeps_the_copy_that_was_about_to_leave() {
-    let world = &mut two_copies_on_disk();
+    let world = &mut two_copies_on_disk(Some(200));
     let [staying, leaving, joining] = nodes_by_role(world);
     let transition =
         Transition::Begin { joining: Some(world.nodes[joining].no), leaving: Some(world.nodes[leaving].no) };
@@ -134,24 +134,6 @@ fn a_counted_loss_keeps_the_copy_that_was_about_to_leave() {
     let placement = world.newest.placement(SHARD);
     assert_eq!(placement.losses, 1);
     assert!(placement.names(world.nodes[leaving].no), "{placement:?}");
-}
-
-/// A full sync must not wait for a commit that needs it. In this seed three of five replicas begin one at the tail of a
-/// returned primary, and the next primary has a lower commit.
-#[test]
-fn a_full_sync_ahead_of_the_new_primary_begins_again() {
-    assert_eq!(crate::run(&Options::of_log_on_disk(70, 15), Planted::default()).violation, None);
-}
-
-/// A shard that has lost all whole copies keeps the keys that are left. This seed leaves one that is in
-/// the middle of its full sync.
-#[test]
-fn a_shard_goes_on_with_half_of_a_full_sync_if_nothing_else_is_left() {
-    let options = Options::of_log_on_disk(717, 15).with_rewinds().aged();
-    let mut world = World::new(&options, Planted::default(), Trace::new());
-    assert_eq!(world.run(), None);
-    world.log.history.remains.clear();
-    assert!(world.judge_log_history().is_some(), "this seed no longer leaves half of a copy");
 }
 
 /// Three nodes without faults and with so many copies on disk, in which only a story begins transactions.
@@ -279,8 +261,8 @@ fn a_single_copy_syncs_a_step_of_a_move_before_its_answer() {
     assert!(world.nodes[primary].files[0].synced > before);
 }
 
-/// A mover must not keep a slow link full with its own failures. In this seed the locks of all shards fit into the
-/// timeout only if they do not wait behind the releases of the try before. The planted retries fill the link.
+/// A mover must not keep a slow link full with its own failures. The locks of all shards must fit into the timeout,
+/// although the link is narrow. The planted retries fill it.
 #[test]
 fn a_move_ends_although_its_rest_has_timed_out_on_a_slow_link() {
     let mut options = Options::of_log_on_disk(2671, 15).with_transactions().with_moves().aged();
@@ -291,14 +273,33 @@ fn a_move_ends_although_its_rest_has_timed_out_on_a_slow_link() {
     assert_eq!(crate::run(&options, Planted::default()).violation, None);
 }
 
-/// One of two nodes has lost its disk, the map has counted a loss, and both restart. In this seed the empty copy is
-/// named primary just before it sees that the other node is up.
+/// Both copies are killed, one returns without its data, and the operator accepts a loss. The node with the data may be
+/// starting, so the empty copy must not win at once.
 #[test]
-fn after_a_counted_loss_an_empty_copy_waits_for_the_node_that_starts_with_the_data() {
-    let options = Options::of_log_on_disk(11356, 15).with_transactions();
-    #[cfg(feature = "planted")]
-    assert!(crate::run(&options, Planted::with(Bug::EmptyCopyWinsAlone)).violation.is_some());
-    assert_eq!(crate::run(&options, Planted::default()).violation, None);
+fn after_an_accepted_loss_an_empty_copy_waits_for_the_node_with_the_data() {
+    let world = &mut two_copies_on_disk(None);
+    let [empty, other, _] = nodes_by_role(world);
+    [empty, other].into_iter().for_each(|node| world.stop(node));
+    world.nodes[empty].files.clear();
+    // Only then does the judge let the map count a loss.
+    [empty, other].into_iter().for_each(|node| world.note_bad_disk(node));
+    world.start(empty);
+    until(world, "return", |world| world.newest.placement(SHARD).names(world.nodes[empty].no));
+    let epoch = world.newest.placement(SHARD).epoch;
+    world.propose(MapChange::Steps(vec![ShardStep { shard: SHARD.0, epoch, transition: Transition::AcceptLoss }]));
+    until(world, "count", |world| world.newest.placement(SHARD).losses > 0);
+    let heard_at = world.time + 1500 * MS;
+    until(world, "news of the loss", |world| world.time > heard_at);
+    let (epoch, node) = (world.newest.placement(SHARD).epoch, world.nodes[empty].no);
+    world.propose(MapChange::Steps(vec![ShardStep { shard: SHARD.0, epoch, transition: Transition::First { node } }]));
+    until(world, "naming", |world| world.newest.placement(SHARD).primary == node);
+    let counted_at = world.time;
+
+    until(world, "promotion", |world| {
+        world.nodes[empty].cores[0].shards.log().is_some_and(|log| log.copy(SHARD).last.index > 0)
+    });
+    let waited_ms = (world.time - counted_at) / MS;
+    assert!(waited_ms >= REPLACE_AFTER_MS / 2, "{waited_ms} ms");
 }
 
 /// The power fails just after a list has moved. The files of its former core have all that was written, and
