@@ -329,8 +329,6 @@ pub enum Bug {
     HolderLeavesWithSet,
     /// The promotion after a counted loss does not wait.
     LossDoesNotWait,
-    /// A core asks for leases before all programs know them.
-    LeasesBeforeUpgrade,
     /// A primary that evicts does not hear of the reads under leases.
     LeasedReadsUntold,
     /// A primary commits a part as soon as it is held.

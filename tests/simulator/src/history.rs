@@ -352,8 +352,7 @@ impl Rule {
             | Bug::LayoutKeepsStamps
             | Bug::MoveDoesNotWait
             | Bug::HolderLeavesWithSet
-            | Bug::LossDoesNotWait
-            | Bug::LeasesBeforeUpgrade => &[Linearizable, Durability, OwnWrites, Serializable],
+            | Bug::LossDoesNotWait => &[Linearizable, Durability, OwnWrites, Serializable],
         }
     }
 }
