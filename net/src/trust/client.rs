@@ -81,7 +81,6 @@ impl TrustedServers {
     }
 
     /// What is wrong and what helps, if [`TrustedServers::connect`] has refused the certificate of a node.
-    #[doc(hidden)]
     pub fn fault_of_node(error: &io::Error) -> Option<TrustError> {
         let rustls::Error::InvalidCertificate(why) = error.get_ref()?.downcast_ref()? else { return None };
         let trust = "give --tls the authority of this cluster, or the node's certificate if it is self-signed";
