@@ -21,7 +21,6 @@ pub(crate) enum InquiryCall {
 /// An inquiry that this node must answer: who asks, with which id, and what.
 pub(crate) type OpenInquiry = (NodeNo, u64, Value);
 
-/// See the file's head.
 #[derive(Default)]
 pub(crate) struct InquiryMail {
     /// Where the findings of this node's inquiries go, by their ids.

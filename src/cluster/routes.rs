@@ -22,7 +22,6 @@ use gridkv_net::request::shards_of;
 /// How long a node that has left gets answers: while it may still wait for them, for its last clients.
 const LAST_ANSWERS_MS: Millis = 2000;
 
-/// See the file's head.
 pub(crate) struct Routes {
     shards: ShardCount,
     /// Number of cores of each other node.

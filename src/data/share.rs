@@ -43,7 +43,6 @@ pub(crate) const MOST_FORESEEN: usize = 1 << 20;
 pub(crate) const MOST_SHARED: usize = 48 << 20;
 const ALL_DATABASES: u8 = u8::MAX;
 
-/// See the file's head.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ShareRequest<'a> {
     /// Whether the watched keys are unchanged, and the commands may run. The reply is a [`CheckReply`].

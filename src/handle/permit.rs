@@ -13,7 +13,6 @@ use super::{SetArgs, check_value};
 use crate::clock::random_seed;
 use crate::{Error, GridKv, SetOptions};
 
-/// See the file's head.
 #[derive(Debug)]
 pub(super) struct RightToStore {
     token: u64,

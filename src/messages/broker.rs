@@ -65,7 +65,6 @@ struct BrokerRound {
     asker: Option<(Neighbour, u64)>,
 }
 
-/// See the file's head.
 #[derive(Debug, Default)]
 pub(super) struct Broker {
     pub(super) topics: Topics,

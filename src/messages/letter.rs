@@ -14,7 +14,6 @@ use super::topics::TopicKind;
 /// What stands before the letters on a link.
 pub(crate) const FRAME_HEAD: &[u8; 23] = b"\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\xB0";
 
-/// See the file's head.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Letter<'a> {
     /// A message for the subscribers of a topic.

@@ -137,7 +137,7 @@ impl Topic {
 
 pub(super) type TopicName = Rc<[u8]>;
 
-/// See the file's head. The arrays go by [`TopicKind`].
+/// The arrays go by [`TopicKind`].
 #[derive(Debug, Default)]
 pub(crate) struct Topics {
     by_name: [BTreeMap<TopicName, Topic>; KINDS],

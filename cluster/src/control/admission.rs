@@ -33,7 +33,6 @@ pub(super) enum JoinAnswer {
     Propose(MapChange),
 }
 
-/// See the file's head.
 #[derive(Debug, Default)]
 pub(super) struct Admission {
     /// The boot and address of former members that ask to be admitted again. If all nodes start at new addresses, this

@@ -20,7 +20,6 @@ const MISSING_MS: Millis = 2 * NOTICE_MS;
 /// A member is not heard so long after its last heartbeat.
 const UNHEARD_MS: Millis = 5 * NOTICE_MS;
 
-/// See the file's head.
 #[derive(Debug, Default)]
 pub(super) struct BusyMembers {
     pub(super) planted: Planted,

@@ -22,7 +22,6 @@ use crate::planted::{Bug, Planted};
 /// How often a fork is reported and its end proposed.
 const AGAIN_MS: Millis = 500;
 
-/// See the file's head.
 #[derive(Debug, Default)]
 pub(super) struct MapForks {
     /// The strongest map that has parted from this node's, and when to act on it next.

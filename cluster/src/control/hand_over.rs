@@ -53,7 +53,6 @@ struct OpenHandOver {
     order_at: Millis,
 }
 
-/// See the file's head.
 #[derive(Debug, Default)]
 pub(super) struct HandOverLeader {
     open: Option<OpenHandOver>,

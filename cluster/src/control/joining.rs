@@ -51,7 +51,6 @@ pub(super) enum JoinRound {
     },
 }
 
-/// See the file's head.
 pub(super) struct Joining {
     start: Start,
     /// The founding, until this node becomes a member, if its cluster may have to be founded.

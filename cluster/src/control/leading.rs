@@ -49,7 +49,6 @@ pub(super) enum PlannedProposal {
     Change(MapChange, ProposalWaiter),
 }
 
-/// See the file's head.
 pub(super) struct Leading {
     planner: Planner,
     pub(super) hand_over: HandOverLeader,

@@ -127,7 +127,6 @@ pub use switching::{CoreReady, SwitchEnd, SwitchFailure};
 use takeover::TakeoverStep;
 use versions::PeerVersions;
 
-/// See the file's head.
 pub struct Control {
     life: OwnLife,
     joining: Joining,

@@ -113,7 +113,6 @@ fn broken(sightings: &[Sighting]) -> impl Iterator<Item = NodeNo> {
     sightings.iter().filter(|sighting| sighting.link == ProbedLink::Broken).map(|sighting| sighting.node)
 }
 
-/// See the file's head.
 #[derive(Debug, Default)]
 pub(super) struct MemberProbes {
     pub(super) own_pace: NodePace,

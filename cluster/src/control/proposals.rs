@@ -117,7 +117,6 @@ struct PendingChange {
     until: Millis,
 }
 
-/// See the file's head.
 pub(super) struct Proposals {
     acceptor: Acceptor,
     proposer: Proposer<MapRules>,

@@ -19,7 +19,6 @@ use crate::map::{HIGHEST_VERSION, Map, MapChange};
 /// How long the members have to say `off`. Each looks once a second.
 const VETO_MS: Millis = 3000;
 
-/// See the file's head.
 #[derive(Debug)]
 pub(super) struct SequenceChoice {
     /// The setting `sequence`.

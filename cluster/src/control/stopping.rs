@@ -18,7 +18,6 @@ use crate::map::Map;
 /// How long a node on disk waits to be relieved. A hand-over takes milliseconds, unless a node has failed.
 const RELIEF_MS: Millis = 5000;
 
-/// See the file's head.
 #[derive(Debug, Default)]
 pub(super) struct Departure {
     /// Set if this node is stopping: whether it will return.

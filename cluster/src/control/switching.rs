@@ -84,7 +84,6 @@ pub struct SwitchEnd {
     pub paused_ms: Millis,
 }
 
-/// See the file's head.
 #[derive(Debug, Default)]
 pub(super) struct Switching {
     /// When to report and to look at the reports; `None` while no switch is under way.

@@ -63,7 +63,6 @@ pub struct StuckLock {
     pub ms: Millis,
 }
 
-/// See the file's head.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct HealthReport {
     /// In order, each once.

@@ -372,7 +372,6 @@ fn begins_epoch(log: &RecordLog, index: u64) -> bool {
     log.record(index).kind == RecordKind::Epoch
 }
 
-/// See the file's head.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Followers {
     pub(super) all: Vec<LogFollower>,

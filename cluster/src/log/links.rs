@@ -348,7 +348,6 @@ fn part_bytes(window: usize) -> usize {
     window / PARTS_OF_WINDOW
 }
 
-/// See the file's head.
 #[derive(Clone, Debug)]
 pub(super) struct CoreLinks {
     /// Sorted by node and core.

@@ -120,7 +120,6 @@ impl KeyShares {
     }
 }
 
-/// See the file's head.
 #[derive(Clone, Debug)]
 pub(super) struct SharedMemory {
     shares: KeyShares,

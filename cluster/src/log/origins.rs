@@ -46,7 +46,6 @@ pub(super) fn is_of_namesake(last: u64, id: u64) -> bool {
     last >= id + FAR
 }
 
-/// See the file's head.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct OriginTable {
     /// Sorted by life. In a small cluster it costs no cache miss of its own.

@@ -21,7 +21,6 @@ use crate::ids::LogPosition;
 use crate::planted::Bug;
 use crate::quorum::Level;
 
-/// See the file's head.
 #[derive(Clone, Debug, Default)]
 #[repr(C)]
 pub(super) struct OwnRequests {

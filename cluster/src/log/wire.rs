@@ -324,7 +324,7 @@ impl LeaseQuestion {
     pub(super) const NONE: LeaseQuestion = LeaseQuestion { series: 0, asked_at: 0 };
 }
 
-/// One thing that is said about a shard; see the file's head.
+/// One thing that is said about a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LogSection<'a> {
     Record(StreamedRecord<'a>),

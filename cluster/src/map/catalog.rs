@@ -35,7 +35,6 @@ impl fmt::Debug for CatalogRecord {
     }
 }
 
-/// See the file's head.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct CatalogLog {
     /// The id of the last record that was trimmed; 0 stands for the empty catalog.

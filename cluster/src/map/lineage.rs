@@ -43,7 +43,6 @@ fn term_of(epoch: u64, tag: u32) -> u64 {
     if tag == 0 { epoch } else { epoch << TAG_BITS | u64::from(tag) }
 }
 
-/// See the file's head.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 #[doc(hidden)]
 pub struct MapLineage {

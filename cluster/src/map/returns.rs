@@ -10,7 +10,6 @@ use crate::ids::{NodeId, NodeNo};
 /// Most nodes that may return after they were given up.
 const MOST_REPLACED: usize = 64;
 
-/// See the file's head.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 #[doc(hidden)]
 pub struct NodeReturns {

@@ -35,7 +35,6 @@ pub enum EraStage {
     Cut(u64),
 }
 
-/// See the file's head.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct ClusterSequence {
     /// Whether the sequence is chosen.

@@ -53,7 +53,6 @@ impl ShardBacklog {
     }
 }
 
-/// See the file's head.
 #[derive(Debug)]
 pub(super) struct SoloBacklog {
     /// Tells its indexes from those of any other backlog.

@@ -322,7 +322,7 @@ impl ReadCounts {
     }
 }
 
-/// The data of one core; see the file's head.
+/// The data of one core.
 pub struct Store {
     /// The settings as they were given last. Each owner has taken what it needs of them.
     config: StoreConfig,

@@ -179,7 +179,6 @@ pub struct RuleMove {
     pub position: KeyHash,
 }
 
-/// See the file's head.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GroupLayout {
     /// Rises with each change; 0 for the setting itself.

@@ -52,7 +52,7 @@ pub enum TogetherError {
     TooLong,
 }
 
-/// A value of the setting; see the file's head. The default has no rule. Clones share their memory.
+/// A value of the setting. The default has no rule. Clones share their memory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TogetherRules {
     /// `None` without a rule.

@@ -6,7 +6,7 @@
 use crate::kind::CollectionKind;
 use crate::rdb::ModuleForm;
 
-/// See the file's head. A new type begins with [`TypeDescription::NEW`].
+/// A new type begins with [`TypeDescription::NEW`].
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct TypeDescription {
     /// What `OBJECT ENCODING` answers; `None` if that follows from shape and size.

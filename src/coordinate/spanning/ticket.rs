@@ -14,7 +14,6 @@ use super::TxnPlaces;
 use crate::data::atomic::{MessageTurn, WorkResult};
 use crate::data::share::ShareRequest;
 
-/// See the file's head.
 pub(super) struct SpanningTicket<'a> {
     places: TxnPlaces<'a>,
     /// Whether the work has messages.

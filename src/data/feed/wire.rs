@@ -21,7 +21,6 @@ pub(crate) enum FeedAsk {
     Now,
 }
 
-/// See the file's head.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct FeedQuestion {
     pub(crate) ask: FeedAsk,
@@ -66,7 +65,6 @@ pub(crate) enum ShardProgress {
     Lost,
 }
 
-/// See the file's head.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct FeedAnswer<'a> {
     pub(crate) changes: &'a [u8],

@@ -28,7 +28,6 @@ const WHILE_FULL: Millis = 5000;
 /// How long it ends no further rule. The keys of the last one may have been too large to move, so that it is back.
 const AFTER_END: Millis = 600_000;
 
-/// See the file's head.
 #[derive(Debug, Default)]
 pub(super) struct NodeLearner {
     learner: Learner,

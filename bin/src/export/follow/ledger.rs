@@ -117,7 +117,6 @@ fn json(value: &impl Serialize) -> Vec<u8> {
     serde_json::to_vec(value).expect("the keys of all maps are numbers")
 }
 
-/// See the file's head.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct ExportLedger {
     pub(super) position: ExportPosition,

@@ -32,7 +32,6 @@ const WALK_MS: Millis = 5000;
 const UNHEARD_MS: Millis = 250;
 const HELD_UP_MS: Millis = 300;
 
-/// See the file's head.
 #[derive(Clone, Debug, Default)]
 pub(super) struct CoreRest {
     /// Whether the core rested at the last tick.

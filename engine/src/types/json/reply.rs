@@ -52,7 +52,6 @@ impl ReplyToken {
     }
 }
 
-/// See the file's head.
 #[derive(Debug, Default)]
 pub(super) struct JsonReply {
     pub(super) tokens: Vec<ReplyToken>,
