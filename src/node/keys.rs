@@ -80,6 +80,11 @@ fn wrong(setting: &'static str, path: &Path, error: TrustError) -> ConfigError {
     ConfigError::new(setting, format!("{}: {}", path.display(), error.problem)).with_hint(error.hint)
 }
 
+/// The cluster's secret, for a use before the node has its keys.
+pub(super) fn read_secret(config: &Config) -> Result<Option<ClusterSecret>, ConfigError> {
+    KeyFiles::read(config)?.secret(config)
+}
+
 impl KeyFiles {
     fn read(config: &Config) -> Result<KeyFiles, ConfigError> {
         let secret =

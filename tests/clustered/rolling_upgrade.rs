@@ -495,6 +495,14 @@ fn a_node_changes_nothing_in_a_running_cluster_of_an_older_version() {
         let files = files_below(&members[1].dir);
         assert_meets_older_cluster(&members[1]);
         assert!(files_below(&members[1].dir) == files);
+        if !is_on_disk {
+            // Without its secret it could ask nobody.
+            fs::rename(folder.join("secret"), folder.join("away")).unwrap();
+            let mut node = begin(&members[1], node_binary());
+            assert!(!node.wait().success() && node.output().contains("secret_file"), "{}", node.output());
+            fs::rename(folder.join("away"), folder.join("secret")).unwrap();
+            assert!(files_below(&members[1].dir) == files);
+        }
         nodes[1] = start(&members[1], &released);
         until_at_rest(&nodes);
 

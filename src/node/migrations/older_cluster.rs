@@ -16,11 +16,11 @@ use std::time::Duration;
 use gridkv_cluster::map::HIGHEST_VERSION;
 use gridkv_cluster::migrations::OLDER_CLUSTER;
 use gridkv_net::peer::{PeerIdentity, ask_identity};
-use gridkv_net::trust::ClusterSecret;
 
 use crate::clock::{random_seed, unix_ms};
 use crate::cluster::directory::{has_older_map, map_in};
 use crate::cluster::seeds::Seeds;
+use crate::node::keys::read_secret;
 use crate::{Config, Error, StartError};
 
 /// The highest cluster version that 0.1.2 speaks.
@@ -32,15 +32,14 @@ const PATIENCE: Duration = Duration::from_secs(2);
 /// Changes no file.
 ///
 /// # Errors
-/// [`OLDER_CLUSTER`].
+/// [`OLDER_CLUSTER`], or that of a secret without which no member would answer.
 pub(crate) fn refuse_if_running(config: &Config) -> Result<(), Error> {
     let Some(cluster) = &config.cluster else { return Ok(()) };
     let map = cluster.dir.as_deref().filter(|dir| has_older_map(dir)).and_then(map_in);
     let Some(map) = map.filter(|map| map.members.len() > 1 || !cluster.seeds.is_empty()) else { return Ok(()) };
     let members = map.remembering().take(MOST_ASKED).map(|member| member.about.peer);
     let asked = BTreeSet::from_iter(members.chain(Seeds::look_up(&cluster.seeds).addresses()));
-    // A secret that cannot be read ends the start later, with its cause.
-    let secret = config.secret_file.as_ref().and_then(|file| ClusterSecret::from_file(&std::fs::read(file).ok()?).ok());
+    let secret = read_secret(config)?;
     // As a node without a cluster, it has no effect on those that it asks.
     let me = PeerIdentity {
         cluster: 0,
@@ -62,7 +61,8 @@ pub(crate) fn refuse_if_running(config: &Config) -> Result<(), Error> {
         threads.into_iter().find_map(|thread| thread.join().ok()?)
     });
     let Some(member) = found else { return Ok(()) };
-    tracing::error!(%member, "a member runs an older program, and this node's map has an older version");
+    let hint = "if the cluster has run `admin upgrade` in this node's absence, start only this node once with 0.1.2";
+    tracing::error!(%member, hint, "a member runs an older program, and this node's map has an older version");
     Err(StartError::refused(OLDER_CLUSTER).into())
 }
 
