@@ -58,6 +58,11 @@ fn is_remainder(text: &str) -> bool {
 
 fn blocks(file: &[u8]) -> Result<Vec<PemBlock>, TrustError> {
     let text = TextFile::decode(file)?;
+    // ASCII behind UTF-16 decodes as other characters, which would pass for text between blocks.
+    if matches!(file, [0xff, 0xfe, ..] | [0xfe, 0xff, ..]) && file.array_windows().any(|bytes| bytes == b"-----BEGIN") {
+        let hint = "save each file as UTF-8 text, and join them again";
+        return Err(TrustError::new("the file begins in UTF-16, and goes on in another encoding", hint));
+    }
     let (mut found, mut open) = (Vec::new(), None::<PemBlock>);
     for (number, whole) in text.lines() {
         if open.is_none() && whole.trim_start_matches(is_blank).starts_with('#') {
@@ -239,6 +244,17 @@ mod tests {
         }
         assert!(read([&clean[0][..20], &[0]].concat()).unwrap_err().contains("DER, and cut short"));
         assert_eq!(read([&clean[0][..], &clean[1]].concat()), Ok(clean));
+    }
+
+    #[test]
+    fn a_certificate_in_ascii_behind_one_in_utf_16_is_not_passed_over() {
+        let wide = Vec::from_iter(format!("\u{feff}{}", made()).encode_utf16().flat_map(u16::to_le_bytes));
+        assert_eq!(read(&wide).map(|all| all.len()), Ok(1));
+        let second = made();
+        for end in ["", "\n"] {
+            let problem = read([&wide, second.as_bytes(), end.as_bytes()].concat()).unwrap_err();
+            assert!(problem.contains("UTF-16"), "{problem}");
+        }
     }
 
     #[test]
