@@ -709,7 +709,8 @@ mod tests {
         drop(opened);
         for boot in [9_008, 9_016] {
             assert_eq!(place.open(7, 1).unwrap().boot, boot);
-            assert_eq!(fs::read_to_string(place.file(IDENTITY)).unwrap(), format!("id = {:032x}\nboot = {boot}\n", 1));
+            let identity = format!("id = {:032x}\nboot = {boot}\nversion = {}\n", 1, named.version);
+            assert_eq!(fs::read_to_string(place.file(IDENTITY)).unwrap(), identity);
         }
     }
 

@@ -416,8 +416,9 @@ mod tests {
 
     #[test]
     fn a_long_write_gets_the_time_that_its_bytes_take() {
-        for (bytes, end) in [(0, Err(RequestError::Unknown)), (8 << 20, Ok(1))] {
-            let mut world = forwarding(bytes, 900);
+        for (bytes, end) in [(0, Err(RequestError::Unknown)), (1 << 20, Ok(1))] {
+            // The round trip takes a little longer than the timeout, and the long write still fits into one window.
+            let mut world = forwarding(bytes, 770);
             world.run(2000, 0);
             assert_eq!(world.runner.last, Some(end), "{bytes} bytes");
         }

@@ -145,7 +145,7 @@ fn either_name_of_the_setting_takes_a_stored_order_back() {
 fn a_retired_setting_is_refused_with_its_upgrade_step() {
     let flag = crate::support::refused(&["--split-commands=no"]).output;
     assert!(flag.contains("Removed names"), "{flag}");
-    let node = start(&[]);
+    let node = start(&["--peer-listen", "127.0.0.1:0"]);
     for line in ["CONFIG SET ordered-pipelines no", "CONFIG GET Split-Commands", "CLUSTER GRIDKV UNSET split_commands"]
     {
         let refusal = text(&ask(&mut node.connect(), line));
