@@ -945,7 +945,8 @@ impl ConnectionTable {
             self.stalled.push(id);
         }
         settle(&mut self.held, conn);
-        if !conn.out.is_empty() || finished {
+        // The last commands of a client that has left may have no reply, and no further event comes.
+        if !conn.out.is_empty() || finished || conn.eof && !conn.stalled {
             mark(&mut self.marked, conn);
         }
         if conn.stalled || conn.paused {
