@@ -46,7 +46,7 @@ pub(super) enum PlannedProposal {
     /// To look for a chosen map that nobody has heard of.
     Read,
     /// A change, and who waits for it.
-    Change(MapChange, ProposalWaiter),
+    Change(Box<MapChange>, ProposalWaiter),
 }
 
 pub(super) struct Leading {
@@ -331,7 +331,7 @@ impl Leading {
             _ => ProposalWaiter::Nobody,
         };
         let (change, waiter) = self.hand_over.on_planned(now.mono, map, (change, waiter), &view)?;
-        Some(PlannedProposal::Change(change, waiter))
+        Some(PlannedProposal::Change(Box::new(change), waiter))
     }
 
     /// The cluster as the planner gets to see it.

@@ -885,7 +885,7 @@ impl Control {
                 let work = self.proposals.read(now);
                 self.follow(now, work, out);
             }
-            Some(PlannedProposal::Change(change, waiter)) => self.ask(now, change, waiter, out),
+            Some(PlannedProposal::Change(change, waiter)) => self.ask(now, *change, waiter, out),
             None => {}
         }
     }
