@@ -245,20 +245,17 @@ pub(super) fn run(
             began.elapsed().min(MOMENT) + slow_since.map_or(Duration::ZERO, |since| cpu_time() - since);
     }
     let ends_transaction = work.is_transaction && matches!(ran, Err(ScriptStop::AtLimit(_) | ScriptStop::OutOfTime));
-    match ran {
-        Err(stop) => {
-            let text = match stop {
-                ScriptStop::Halted(halt) => return Err(halt),
-                ScriptStop::Refused(text) | ScriptStop::AtLimit(text) => text,
-                ScriptStop::OutOfTime => TOO_LONG.to_owned(),
-            };
-            if ends_transaction {
-                return Err(WorkHalt::refused(discarded(&text)));
-            }
-            out.truncate(start);
-            Writer::new(work.protocol, out).error(&text);
+    if let Err(stop) = ran {
+        let text = match stop {
+            ScriptStop::Halted(halt) => return Err(halt),
+            ScriptStop::Refused(text) | ScriptStop::AtLimit(text) => text,
+            ScriptStop::OutOfTime => TOO_LONG.to_owned(),
+        };
+        if ends_transaction {
+            return Err(WorkHalt::refused(discarded(&text)));
         }
-        Ok(()) => {}
+        out.truncate(start);
+        Writer::new(work.protocol, out).error(&text);
     }
     reach.end_script(&out[start..]);
     Ok(())
