@@ -1,4 +1,4 @@
-//! What stands in for `engine/search/` in a program that was built without the feature `search`.
+//! What stands in for `search/` in a program that was built without the feature `search`.
 //!
 //! Such a node still keeps the definitions of its cluster, and passes them on.
 
