@@ -58,9 +58,9 @@ pub(crate) fn prepare(
     let may_found = member.as_ref().is_some_and(|(opened, _)| opened.remembered.map.is_none());
     let catalog = if may_found { catalog::files::first_log(config)? } else { None };
     // A single node could admit another before it follows its catalog. That of a larger cluster may have changed.
-    let own_map = member.as_ref().and_then(|(opened, _)| opened.remembered.map.as_ref());
-    let own_log =
-        own_map.filter(|map| !has_several_nodes(map)).and_then(|map| map.catalog.as_ref()).or(catalog.as_ref());
+    let own_map = member.as_ref().and_then(|(opened, _)| opened.remembered.newest());
+    let own_map = own_map.filter(|map| !has_several_nodes(map));
+    let own_log = own_map.as_ref().and_then(|map| map.catalog.as_ref()).or(catalog.as_ref());
     let dir = config.cluster.as_ref().and_then(|cluster| cluster.dir.as_deref());
     if !config.insecure && config.peer_port().is_some() {
         config.find_way_around(own_log.is_some_and(|log| catalog::files::keeps_strangers_out(dir, log)))?;

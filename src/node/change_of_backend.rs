@@ -23,10 +23,8 @@ use crate::node::remembered::has_several_nodes;
 /// The map goes last, so a start after a crash repeats all steps.
 pub(super) fn leave_memory(dir: &Path, data: &DataConfig, own: &Opened) -> Result<bool, Error> {
     let is_single = |map: &Map| !map.is_on_disk() && !has_several_nodes(map) && map.last_life_of(own.id).is_some();
-    let Some(map) = own.remembered.map.as_ref().filter(|map| is_single(map) && !DataDirectory::exists(&data.dir))
-    else {
-        return Ok(false);
-    };
+    let newest = own.remembered.map.as_ref().and_then(|_| own.remembered.newest());
+    let Some(map) = newest.filter(|map| is_single(map) && !DataDirectory::exists(&data.dir)) else { return Ok(false) };
     if let Some(log) = &map.catalog {
         catalog::files::move_beside_data(dir, log, &data.dir)?;
     }

@@ -39,6 +39,14 @@ fn life(folder: &Scratch, flags: &[&str], dialogue: &str) -> String {
     node.output()
 }
 
+/// The same for a node that is killed before it has saved a map in this directory. Its vote has the changes.
+fn life_without_a_saved_map(folder: &Scratch, dir: &str, flags: &[&str], dialogue: &str) {
+    let file = folder.join(dir).join("map");
+    let old = fs::read(&file).unwrap();
+    life(folder, flags, dialogue);
+    fs::write(file, old).unwrap();
+}
+
 /// The ports on which a process listens for TCP or has bound for UDP.
 fn open_ports(node: &Node) -> Vec<u16> {
     let links = fs::read_dir(format!("/proc/{}/fd", node.pid())).unwrap().flatten();
@@ -100,7 +108,8 @@ fn a_directory_keeps_its_backend_and_a_single_node_takes_its_users_from_memory_t
     let folder = Scratch::new("defaults");
     life(&folder, &["--dir", "d", "--backend", "memory"], "ACL SETUSER ann on >sesame ~* +@all => OK");
     assert!(life(&folder, &["--dir", "d"], "AUTH ann sesame => OK").contains("in memory only"));
-    life(&folder, &["--dir", "d", "--backend", "file"], "AUTH ann sesame => OK\nSET k v => OK");
+    life_without_a_saved_map(&folder, "d", &["--dir", "d"], "ACL SETUSER bob on >word => OK");
+    life(&folder, &["--dir", "d", "--backend", "file"], "AUTH ann sesame => OK\nSET k v => OK\nAUTH bob word => OK");
     life(&folder, &["--dir", "d"], "AUTH ann sesame => OK\nGET k => v");
 }
 
@@ -134,7 +143,7 @@ fn a_peer_port_without_a_secret_never_stands_beside_a_password() {
     }
     check(&mut node.connect(), "ACL SETUSER ann on >sesame => OK\nSET k v => OK");
     drop(node);
-    life(&folder, &[], "CONFIG SET requirepass sesame => OK");
+    life_without_a_saved_map(&folder, "gridkv-data", &[], "CONFIG SET requirepass sesame => OK");
     let log = refusal(&folder, &open);
     assert!(log.contains("without a login") && !log.contains("is a member of its cluster"), "{log}");
     for protection in [&["--insecure"][..], &["--secret-file", &new_secret(&folder)]] {

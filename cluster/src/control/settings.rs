@@ -79,6 +79,11 @@ impl Remembered {
         self.map.clone().or_else(|| self.accepted())
     }
 
+    /// The newer of the map that it adopted and the one that it voted for. A change is answered once the vote is stored.
+    pub fn newest(&self) -> Option<Map> {
+        self.accepted().into_iter().chain(self.map.clone()).max_by_key(|map| map.epoch)
+    }
+
     /// The boot of the last life of a node that these data know; 0 if they know none.
     pub(super) fn last_boot(&self, id: NodeId) -> u64 {
         let boot = |map: &Map| Some(map.last_life_of(id)?.about.boot);
@@ -94,9 +99,7 @@ impl Remembered {
     /// half of them: that cluster has served nobody, and the others may have founded another one since. The data
     /// is kept if the node may not forget its vote, because others voted too.
     pub fn if_founded(self, expect: usize, id: NodeId) -> Remembered {
-        // The value that it accepted as a voter may be newer than the map.
-        let accepted = self.accepted();
-        let Some(newest) = accepted.iter().chain(&self.map).max_by_key(|map| map.epoch) else { return self };
+        let Some(newest) = self.newest() else { return self };
         let may_forget = newest.votes_alone(id) || self.voter.promised == register::Ballot::default();
         match may_forget && 2 * usize::from(newest.next_no - 1) <= expect {
             true => Remembered::default(),
