@@ -181,7 +181,11 @@ impl Error {
 
 impl From<StoreError> for Error {
     fn from(error: StoreError) -> Error {
-        Error::from_reply(error.to_string().as_bytes())
+        match error {
+            StoreError::OutOfMemory | StoreError::NoRoomForResult => Error::OutOfMemory,
+            StoreError::WrongType => Error::WrongType,
+            error => Error::Reply(error.to_string()),
+        }
     }
 }
 

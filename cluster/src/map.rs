@@ -435,6 +435,9 @@ pub enum MapRefusal {
     /// No part of the change applies any more: another change came first.
     #[error("the map has changed meanwhile: look at the status again")]
     Stale,
+    /// The head that a [`CatalogStep::Check`] names is the newest.
+    #[error("the catalog is up to date")]
+    CatalogUpToDate,
 }
 
 fn invalid(text: impl Into<String>) -> MapRefusal {

@@ -16,8 +16,8 @@ use std::time::{Duration, Instant};
 use futures_channel::oneshot;
 use gridkv_cluster::busy::BusyNotice;
 use gridkv_cluster::control::{
-    ClusterEvent, Control, ControlOutput, ControlSettings, CoreReady, Disk as Vote, NewCluster, Remembered, Start,
-    SwitchEnd,
+    ClusterEvent, Control, ControlOutput, ControlSettings, CoreReady, Disk as Vote, NewCluster, ProposalResult,
+    Remembered, Start, SwitchEnd,
 };
 use gridkv_cluster::era::EraReport;
 use gridkv_cluster::hand_over::{HandOverOrder, HandOverReport};
@@ -144,11 +144,11 @@ pub(crate) enum ControlInput {
     /// A core has met a peer with a map of this epoch.
     Wanted(u64),
     /// A request to change the map. The sender gets the reason if the change is refused.
-    Propose(MapChange, oneshot::Sender<Result<(), String>>),
+    Propose(MapChange, oneshot::Sender<ProposalResult>),
     /// An operator's order to go on without the voters. The sender gets the reason if it is refused.
-    TakeOver(oneshot::Sender<Result<(), String>>),
+    TakeOver(oneshot::Sender<ProposalResult>),
     /// An operator's order to raise the cluster version. The sender gets the reason if it is refused.
-    Upgrade(oneshot::Sender<Result<(), String>>),
+    Upgrade(oneshot::Sender<ProposalResult>),
     /// A wish to ask these members for their health.
     Survey(BTreeSet<NodeNo>, oneshot::Sender<Arc<HealthSurvey>>),
     /// What the cores report for [`ControlOrders::health_report`].
@@ -250,7 +250,7 @@ pub(crate) struct ControlDriver {
     /// When the node first became a member.
     admitted: Option<Instant>,
     events: flume::Sender<ClusterEvent>,
-    proposals: BTreeMap<u64, oneshot::Sender<Result<(), String>>>,
+    proposals: BTreeMap<u64, oneshot::Sender<ProposalResult>>,
     next_token: u64,
     /// Who waits for each round of a survey.
     surveys: BTreeMap<u64, Vec<oneshot::Sender<Arc<HealthSurvey>>>>,
@@ -864,7 +864,7 @@ impl ControlDriver {
     }
 
     /// Keeps the way back for the result of an order.
-    fn token_for(&mut self, end: oneshot::Sender<Result<(), String>>) -> u64 {
+    fn token_for(&mut self, end: oneshot::Sender<ProposalResult>) -> u64 {
         self.next_token += 1;
         self.proposals.insert(self.next_token, end);
         self.next_token

@@ -2,6 +2,7 @@
 //! applications.
 
 use futures_channel::oneshot;
+use gridkv_cluster::control::{ProposalError, ProposalResult};
 use gridkv_cluster::ids::{NodeId, NodeNo};
 use gridkv_cluster::leaderless::repair::SweepStats;
 use gridkv_cluster::map::{Map, MapChange};
@@ -47,7 +48,7 @@ pub(crate) async fn full_members(core: &CoreRc) -> Vec<NodeNo> {
 ///
 /// # Errors
 /// The reason for a refusal.
-pub(crate) async fn propose(core: &CoreRc, change: MapChange) -> Result<(), String> {
+pub(crate) async fn propose(core: &CoreRc, change: MapChange) -> ProposalResult {
     order(core, |to| ControlInput::Propose(change, to)).await
 }
 
@@ -55,7 +56,7 @@ pub(crate) async fn propose(core: &CoreRc, change: MapChange) -> Result<(), Stri
 ///
 /// # Errors
 /// The reason for a refusal.
-pub(crate) async fn take_over(core: &CoreRc) -> Result<(), String> {
+pub(crate) async fn take_over(core: &CoreRc) -> ProposalResult {
     order(core, ControlInput::TakeOver).await
 }
 
@@ -63,17 +64,14 @@ pub(crate) async fn take_over(core: &CoreRc) -> Result<(), String> {
 ///
 /// # Errors
 /// The reason for a refusal.
-pub(crate) async fn upgrade(core: &CoreRc) -> Result<(), String> {
+pub(crate) async fn upgrade(core: &CoreRc) -> ProposalResult {
     order(core, ControlInput::Upgrade).await
 }
 
-async fn order(
-    core: &CoreRc,
-    input: impl FnOnce(oneshot::Sender<Result<(), String>>) -> ControlInput,
-) -> Result<(), String> {
+async fn order(core: &CoreRc, input: impl FnOnce(oneshot::Sender<ProposalResult>) -> ControlInput) -> ProposalResult {
     let (to, end) = oneshot::channel();
     core.topology.tell_control(input(to));
-    end.await.unwrap_or_else(|_| Err("this node is stopping".into()))
+    end.await.unwrap_or_else(|_| Err(ProposalError::Failed("this node is stopping".into())))
 }
 
 /// A node's id in Redis's format.

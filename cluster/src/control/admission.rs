@@ -122,7 +122,7 @@ pub(super) fn after_proposal(
             // That epoch had no number for it.
             Ok(()) if life.map().is_some_and(|map| map.reuses_numbers() && !has_come(map)) => JoinAnswer::Ticket,
             Ok(()) => JoinAnswer::Map,
-            Err(why) => refuse(why),
+            Err(why) => refuse(why.to_string()),
         },
     }
 }

@@ -117,7 +117,7 @@ pub struct ControlOutput {
     /// Failovers that this node has had chosen: a life, and how many of its shards have other primaries now.
     pub deposed: Vec<(NodeNo, usize)>,
     /// Results of [`Control::propose`], by token: an error gives the reason of a refusal.
-    pub proposed: Vec<(u64, Result<(), String>)>,
+    pub proposed: Vec<(u64, super::ProposalResult)>,
     /// What members have sent with [`Control::call`].
     pub calls: Vec<(NodeNo, Vec<u8>)>,
     /// Results of [`Control::survey`], by round.

@@ -115,8 +115,8 @@ use message::{Body, Envelope, NodePace, Sender, SwitchReport};
 use old_members::{CallerProof, ClusterCall};
 use pings::LinkPing;
 use probes::MemberProbes;
-pub use proposals::OUTCOME_UNKNOWN;
 use proposals::{MapOutcome, ProposalWaiter, Proposals, ProposerWork};
+pub use proposals::{ProposalError, ProposalResult};
 pub use settings::{ControlSettings, NewCluster, Remembered, Start, boot_after};
 use status::{MemberStatus, StatusReporter};
 use stopping::Departure;
@@ -945,7 +945,7 @@ impl Control {
                         let work = self.proposals.force_map(now, token, &map);
                         return self.follow(now, work, out);
                     }
-                    TakeoverStep::Refuse(why) => out.proposed.push((token, Err(why))),
+                    TakeoverStep::Refuse(why) => out.proposed.push((token, Err(ProposalError::Failed(why)))),
                 }
             }
             ProposalWaiter::Failover(deposed) => self.failover.on_outcome(now, deposed, &outcome, out),

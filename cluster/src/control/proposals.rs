@@ -28,9 +28,22 @@ const WAIT_MS: Millis = 5000;
 /// How long a proposal may take.
 const PROPOSE_MS: Millis = 3000;
 
-/// The result of a proposal that may still be chosen.
-#[doc(hidden)]
-pub const OUTCOME_UNKNOWN: &str = "too few voters answer; the change may still come";
+/// Why a change that an operator or the driver has asked for is not known to be made.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ProposalError {
+    /// The map's rules forbid the change. Nothing was changed.
+    #[error(transparent)]
+    Refused(MapRefusal),
+    /// The change may still be chosen. A later map tells.
+    #[error("too few voters answer; the change may still come")]
+    Unknown,
+    /// The change could not be proposed or chosen, for this reason. Nothing was changed.
+    #[error("{0}")]
+    Failed(String),
+}
+
+/// The end of such a change.
+pub type ProposalResult = Result<(), ProposalError>;
 
 /// How a proposal has ended.
 pub(super) type MapOutcome = ProposalOutcome<MapRefusal>;
@@ -217,7 +230,8 @@ impl Proposals {
         }
         if self.waiting.len() >= MAX_WAITING {
             if let ProposalWaiter::Operator(token) | ProposalWaiter::Takeover(token, _) = waiter {
-                out.proposed.push((token, Err("too many changes of the map are waiting; try again later".into())));
+                let why = "too many changes of the map are waiting; try again later";
+                out.proposed.push((token, Err(ProposalError::Failed(why.into()))));
             }
             return false;
         }
@@ -361,14 +375,14 @@ pub(super) fn send_to_voter(
 }
 
 /// An outcome as an operator or a refused node reads it.
-pub(super) fn result_of(outcome: &MapOutcome) -> Result<(), String> {
-    match outcome {
-        ProposalOutcome::Chosen(_) | ProposalOutcome::Exists(_) => Ok(()),
-        ProposalOutcome::Refused(refusal) => Err(refusal.to_string()),
-        ProposalOutcome::Illegal => Err("the change makes no valid map".into()),
-        ProposalOutcome::Unavailable => Err("too few voters answer; nothing was changed".into()),
-        ProposalOutcome::Unknown => Err(OUTCOME_UNKNOWN.into()),
-    }
+pub(super) fn result_of(outcome: &MapOutcome) -> ProposalResult {
+    Err(match outcome {
+        ProposalOutcome::Chosen(_) | ProposalOutcome::Exists(_) => return Ok(()),
+        ProposalOutcome::Refused(refusal) => ProposalError::Refused(refusal.clone()),
+        ProposalOutcome::Illegal => ProposalError::Failed("the change makes no valid map".into()),
+        ProposalOutcome::Unavailable => ProposalError::Failed("too few voters answer; nothing was changed".into()),
+        ProposalOutcome::Unknown => ProposalError::Unknown,
+    })
 }
 
 #[cfg(test)]

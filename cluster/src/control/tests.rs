@@ -154,7 +154,7 @@ impl World {
                 self.push(at, to, What::Message(bytes));
             }
         }
-        self.results.extend(out.proposed.drain(..).map(|(_, result)| result));
+        self.results.extend(out.proposed.drain(..).map(|(_, result)| result.map_err(|why| why.to_string())));
         self.surveys.extend(out.surveys.drain(..).map(|(_, survey)| survey));
         self.wants_health.extend(out.wants_health.then_some(at));
         self.events.extend(out.events.drain(..).map(|event| (id, event)));

@@ -98,7 +98,8 @@ impl PeerVersions {
     /// Begins an operator's upgrade.
     pub(super) fn begin_upgrade(&mut self, now: Now, life: &OwnLife, token: u64, out: &mut ControlOutput) {
         if self.upgrade.is_some() {
-            return out.proposed.push((token, Err("this node is upgrading the cluster already".into())));
+            let error = super::ProposalError::Failed("this node is upgrading the cluster already".into());
+            return out.proposed.push((token, Err(error)));
         }
         let answers = [(life.me(), HIGHEST_VERSION)].into();
         self.upgrade = Some(UpgradeRound { token, ask_at: now.mono, until: now.mono + ANSWER_MS, answers });
@@ -137,7 +138,7 @@ impl PeerVersions {
                 }
             }
         };
-        out.proposed.push((round.token, result));
+        out.proposed.push((round.token, result.map_err(super::ProposalError::Failed)));
         None
     }
 }

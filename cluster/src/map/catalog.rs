@@ -72,13 +72,8 @@ pub enum CatalogStep {
     Trim,
     /// Lets each node keep its own again.
     End,
-    /// Changes nothing, and is refused as [`CatalogStep::UP_TO_DATE`] unless it is stale.
+    /// Changes nothing, and is refused as [`MapRefusal::CatalogUpToDate`] unless it is stale.
     Check,
-}
-
-impl CatalogStep {
-    /// The refusal of a [`CatalogStep::Check`] whose head is the newest.
-    pub const UP_TO_DATE: &'static str = "the catalog is up to date";
 }
 
 impl Map {
@@ -99,7 +94,7 @@ impl Map {
             }
             CatalogStep::Restart(record) => Some(CatalogLog { base: 0, records: vec![record.clone()] }),
             CatalogStep::End => None,
-            CatalogStep::Check => return Err(invalid(CatalogStep::UP_TO_DATE)),
+            CatalogStep::Check => return Err(MapRefusal::CatalogUpToDate),
         };
         Ok(Map { epoch: self.epoch + 1, catalog, ..self.clone() })
     }
@@ -128,7 +123,7 @@ mod tests {
             assert_eq!(step(&second, Some(5), late.clone()), Err(MapRefusal::Stale));
             assert_eq!(step(&second, None, late), Err(MapRefusal::Stale));
         }
-        assert_eq!(step(&second, Some(9), CatalogStep::Check), Err(invalid(CatalogStep::UP_TO_DATE)));
+        assert_eq!(step(&second, Some(9), CatalogStep::Check), Err(MapRefusal::CatalogUpToDate));
         assert_eq!(step(&second, Some(9), CatalogStep::End).unwrap().catalog, None);
     }
 

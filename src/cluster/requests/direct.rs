@@ -40,7 +40,9 @@ use slab::Slab;
 
 use super::copy_reads::{CopyReads, UnfitReads};
 use super::encoding::{self, LayoutStamp, RequestPrefix};
-use super::ending::{AT_PRIMARY, OF_ORDER, OF_OWED, OF_RUN, OF_SHARE, RequestEnding, UNREADABLE, error, error_text};
+use super::ending::{
+    AT_PRIMARY, OF_ORDER, OF_OWED, OF_RUN, OF_SHARE, RequestEnding, UNREADABLE, error, error_text, work_error,
+};
 use super::held::{self, HeldRequest, HeldRequests, LineErrand, RequestTicket};
 use super::lent_steps::LentSteps;
 use super::long_reads::LongReads;
@@ -56,6 +58,7 @@ use super::{
 };
 use crate::config::MAX_REPLICATED_VALUE;
 use crate::config::settings::Settings;
+use crate::data::atomic::WorkError;
 use crate::data::atomic::lending::KeysOnLoan;
 use crate::data::blocked::is_attempt;
 use crate::data::moved::{MOVED, STILL_MOVING};
@@ -139,7 +142,7 @@ pub(crate) struct ShareAnswer {
 }
 
 /// That, or the error for a client.
-pub(crate) type ShareReply = Result<ShareAnswer, String>;
+pub(crate) type ShareReply = Result<ShareAnswer, WorkError>;
 
 struct DirectRequest {
     origin: Origin,
@@ -1026,13 +1029,13 @@ impl DirectRequests {
         if token & OF_OWED == 0 {
             self.load.remove(Origin::Here, 1, bytes);
         }
-        let reply = result.map_err(|why| error_text(why, shard, ending.accounts.settings)).and_then(|bytes| {
-            encoding::moved_floor(bytes).map_or(Ok(()), |_| Err(MOVED))?;
+        let reply = result.map_err(|why| work_error(why, shard, ending.accounts.settings)).and_then(|bytes| {
+            encoding::moved_floor(bytes).map_or(Ok(()), |_| Err(WorkError::Moved))?;
             let need = MemoryNeed::of_value(bytes.len());
             if let Some(memory) = answer.memory.as_mut().filter(|_| need.bytes > SHORT_NEED)
                 && !ending.budget.grant(memory, need, Urgency::Next)
             {
-                return Err(ending.budget.refusal(memory, need));
+                return Err(WorkError::NoRoom(ending.budget.refusal(memory, need)));
             }
             Ok(ShareAnswer { bytes: bytes.to_vec(), ..answer })
         });

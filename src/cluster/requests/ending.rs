@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use gridkv_cluster::log::RequestError;
+use gridkv_cluster::outbox::Failure;
 use gridkv_engine::hash::{Keyspace, ShardId};
 use gridkv_net::budget::ClientBudget;
 use gridkv_net::frame::ReplyStatus;
@@ -15,6 +16,7 @@ use gridkv_net::returns::Returning;
 use super::replies::RequestReplies;
 use super::{RequestContext, failure_text};
 use crate::config::settings::Settings;
+use crate::data::atomic::WorkError;
 use crate::data::run::CoreAccounts;
 
 /// A token has the number of its request in the low half, and that of its part above. Or it has this bit.
@@ -67,6 +69,16 @@ pub(super) fn error(text: &str) -> RemoteAnswer<'_> {
 }
 
 #[cold]
+/// The error of a request that is a step of atomic work.
+pub(super) fn work_error(error: RequestError, shard: ShardId, settings: &Settings) -> WorkError {
+    let text = error_text(error, shard, settings);
+    match error {
+        RequestError::Unknown | RequestError::ReplyLost => WorkError::Unknown(text),
+        RequestError::Failed(Failure::NoQuorum { .. } | Failure::NoOrderer { .. }) => WorkError::Unavailable(text),
+        RequestError::Failed(_) => WorkError::Refused(text),
+    }
+}
+
 pub(super) fn error_text(error: RequestError, ShardId(shard): ShardId, settings: &Settings) -> String {
     match error {
         RequestError::Failed(failure) => failure_text(failure, settings),

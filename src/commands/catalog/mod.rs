@@ -32,7 +32,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use gridkv_cluster::control::OUTCOME_UNKNOWN;
+use gridkv_cluster::control::ProposalError;
 use gridkv_cluster::ids::NodeNo;
 use gridkv_cluster::map::{CatalogLog, CatalogStep, MapChange, MapRefusal};
 use gridkv_net::request::SessionUser;
@@ -151,10 +151,9 @@ async fn agree<T>(
             let is_empty = change == CatalogChange::default();
             let step = if is_empty { CatalogStep::Check } else { CatalogStep::Append(change.record(id)) };
             match view::propose(core, MapChange::Catalog { head, step }).await {
-                Ok(()) => return Ok(value),
-                Err(why) if why == CatalogStep::UP_TO_DATE => return Ok(value),
-                Err(why) if why == OUTCOME_UNKNOWN => undecided = Some(value),
-                Err(why) if why == MapRefusal::Stale.to_string() => {}
+                Ok(()) | Err(ProposalError::Refused(MapRefusal::CatalogUpToDate)) => return Ok(value),
+                Err(ProposalError::Unknown) => undecided = Some(value),
+                Err(ProposalError::Refused(MapRefusal::Stale)) => {}
                 Err(why) => break format!("CLUSTERDOWN {why}"),
             }
         }
