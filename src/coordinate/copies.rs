@@ -44,8 +44,7 @@ pub(super) async fn read(core: &CoreRc, round: &[PlacedWork]) -> Option<RoundRes
         }
         works += 1;
     }
-    // The rest of a joined round would need a round trip of its own.
-    (!keys.is_empty() && (works == round.len() || !first.is_joined)).then_some(())?;
+    (!keys.is_empty()).then_some(())?;
     let mut read = None;
     loop {
         let news = {

@@ -76,8 +76,6 @@ enum WorkRetry {
     MissingKeys(KeySet),
     /// The keys are served elsewhere, or not at present.
     Moved,
-    /// Works that were joined must run one by one.
-    Apart,
 }
 
 /// Runs the first works of a round, at least one.
@@ -103,7 +101,6 @@ pub(crate) async fn run(core: &CoreRc, round: &WorkRound) -> RoundResults {
                 (renamed, more) = (Some(WorkRound::from([round[0].renamed(core)])), None);
             }
             Err(WorkRetry::MissingKeys(keys)) => more = Some(keys),
-            Err(WorkRetry::Apart) => renamed = Some(WorkRound::from([round[0].renamed(core)])),
             Err(WorkRetry::Moved) => executor::sleep(TRIES.1).await,
         }
     }

@@ -86,17 +86,16 @@ impl OnPrimary<'_> {
             return Ok(results);
         }
         // A read needs no record, and no room on the disks.
-        match keys.shard(keyspace).filter(|_| !placed.is_joined && !placed.is_read && !is_long) {
+        match keys.shard(keyspace).filter(|_| !placed.is_read && !is_long) {
             Some(shard) if spans => return at_primary_of(core, (shard, ShareKind::Write), keys, round).await,
             None if spans && !keys.is_empty() => {
                 if let Some(results) = copies::read(core, round).await {
                     return Ok(results);
                 }
                 let results = spanning::run(core, round, false).await;
-                return match results.first() {
-                    None => Err(WorkRetry::Apart),
-                    Some((Err(WorkHalt::Error(WorkError::NoLog)), _)) => Err(WorkRetry::Moved),
-                    Some(_) => Ok(results),
+                return match results[0] {
+                    (Err(WorkHalt::Error(WorkError::NoLog)), _) => Err(WorkRetry::Moved),
+                    _ => Ok(results),
                 };
             }
             _ => {}

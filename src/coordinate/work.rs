@@ -99,8 +99,6 @@ pub(crate) struct PlacedWork {
     pub(super) layout: u64,
     /// Whether it has got a key under an older name.
     is_outdated: bool,
-    /// Whether it shares its round only to save round trips, with work for other shards.
-    pub(super) is_joined: bool,
     /// Whether it is one command of a pipeline that only reads.
     pub(super) is_read: bool,
     pub(super) since: Instant,
@@ -196,17 +194,7 @@ impl PlacedWork {
     fn without_keys(core: &CoreRc, work: AtomicWork, level: u32) -> PlacedWork {
         let (layout, (keys, is_outdated, answers)) =
             (core.state.borrow().store.together().version(), Default::default());
-        PlacedWork {
-            work,
-            level,
-            keys,
-            layout,
-            is_outdated,
-            is_joined: false,
-            is_read: false,
-            since: Instant::now(),
-            answers,
-        }
+        PlacedWork { work, level, keys, layout, is_outdated, is_read: false, since: Instant::now(), answers }
     }
 
     /// The same work, with the names that this core gives its keys now.

@@ -168,11 +168,6 @@ impl CoreMessages {
         prefixes.for_each(|prefix| out.bulk(prefix));
     }
 
-    /// Whether any client of this core keeps a cache of its own.
-    pub(crate) fn has_trackers(&self) -> bool {
-        !self.trackers.by_connection.is_empty()
-    }
-
     /// The clients of this core that track, their keys, the pairs of both, and their prefixes.
     pub(crate) fn tracking_counts(&self) -> [usize; 4] {
         let topics = self.topics();

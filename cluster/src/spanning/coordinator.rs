@@ -9,9 +9,6 @@
 //! **No deadlock** (wait-die): a try that meets a junior rival keeps its locks and asks again. Any other lets go of
 //! all, and the next try has the same seniority. So each transaction is the most senior one in the end.
 //!
-//! Work that knows all its replies ends with the commit, and leaves the releases to its driver as [`OwedShares`]. Until
-//! a shard has its share, the lock keeps every reader from the old values.
-//!
 //! Each lock and each release is a record in its shard's log. So a try over many shards first asks only the shard in
 //! which the last try has met its rival. The other shards then get no records while that rival stays.
 //!
@@ -71,11 +68,6 @@ pub trait TxnHost {
         0
     }
 
-    /// Whether further work waits that could be a part of this transaction.
-    fn has_company(&self) -> bool {
-        false
-    }
-
     /// Shares of more bytes than this, in all, are staged. `None` if some shard may not know that.
     fn stages_beyond(&self) -> Option<usize> {
         None
@@ -127,37 +119,12 @@ pub trait TxnWork {
     fn weight(&self) -> usize {
         0
     }
-
-    /// Whether work that is ready needs no reply but the anchor's. It must have locked no shard whole.
-    fn is_foreseen(&self) -> bool {
-        false
-    }
-}
-
-/// The releases of a transaction that has ended with its commit.
-#[derive(Debug)]
-pub struct OwedShares {
-    /// They must begin before the client gets its reply: its later requests rely on that.
-    pub releases: Vec<(ShardId, Vec<u8>)>,
-    txn: TxnTry,
-}
-
-impl OwedShares {
-    /// Takes the results of all releases. Returns whether each shard has its share; otherwise recovery brings it.
-    pub fn settle(&self, host: &mut impl TxnHost, results: &[StepResult]) -> bool {
-        let have_all = results.iter().all(|it| matches!(read(it), Ok(StepReply::Done(_) | StepReply::Absent)));
-        if have_all {
-            host.tell(vec![(self.txn.anchor, TxnStep::Forget.to_bytes(&self.txn))]);
-        }
-        have_all
-    }
 }
 
 /// How a transaction has ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TxnEnd {
     /// With the replies of its shares. One is missing if its shard has not answered, or has changed its primary.
-    /// Work that [is foreseen](TxnWork::is_foreseen) gets only the anchor's.
     Committed(BTreeMap<ShardId, Vec<u8>>),
     /// It is committed, but the share of this shard was too large to run.
     Incomplete(ShardId),
@@ -177,8 +144,6 @@ pub enum TxnEnd {
     Moved,
     /// Nothing was done: its time is over.
     Late,
-    /// Nothing was done: it has met a rival, and should begin again with its [company](TxnHost::has_company).
-    Company,
 }
 
 /// What a transaction has taken.
@@ -207,10 +172,8 @@ pub struct TxnCoordinator<H> {
     pub host: H,
     /// What it has taken so far.
     pub effort: TxnEffort,
-    /// What is left to do after [`TxnEnd::Committed`].
-    pub owed: Option<OwedShares>,
     /// The shard in which a try has last had to give way to a rival.
-    pub busy: Option<ShardId>,
+    busy: Option<ShardId>,
     planted: Planted,
     /// No try begins or waits after this time. The time of the work itself puts it off.
     deadline: Millis,
@@ -226,7 +189,6 @@ impl<H: TxnHost> TxnCoordinator<H> {
         TxnCoordinator {
             host,
             effort,
-            owed: None,
             busy: None,
             planted,
             deadline,
@@ -266,9 +228,6 @@ impl<H: TxnHost> TxnCoordinator<H> {
             }
             (self.effort.retries, pause) = (self.effort.retries + 1, LONGEST_PAUSE_US.min(2 * pause));
             self.host.pause(pause).await;
-            if self.busy.is_some() && self.host.has_company() {
-                return TxnEnd::Company;
-            }
         }
     }
 
@@ -313,7 +272,7 @@ impl<H: TxnHost> TxnCoordinator<H> {
                 WorkVerdict::Over => return Ok(TxnEnd::Over),
             }
         };
-        let is_staged = self.stage(txn, &mut shares).await?;
+        self.stage(txn, &mut shares).await?;
         let own = match shares.get(&txn.anchor) {
             Some(ShardShare::Clear) => ShardShare::Clear,
             _ => shares.remove(&txn.anchor).unwrap_or_default(),
@@ -328,11 +287,6 @@ impl<H: TxnHost> TxnCoordinator<H> {
         // The keys that were only read are free from now on.
         let release = TxnStep::Release(ShardShare::Nothing).to_bytes(txn);
         self.host.tell(std::mem::take(&mut self.locked).into_iter().map(|it| (it, release.clone())).collect());
-        if work.is_foreseen() && !shares.is_empty() && !is_staged {
-            let releases = shares.into_iter().map(|(shard, it)| (shard, TxnStep::Release(it).to_bytes(txn))).collect();
-            self.owed = Some(OwedShares { releases, txn: *txn });
-            return Ok(TxnEnd::Committed([(txn.anchor, reply)].into()));
-        }
         let mut end = release_all(&mut self.host, txn, shares.into_iter().collect(), self.planted).await;
         if let TxnEnd::Committed(replies) = &mut end {
             replies.insert(txn.anchor, reply);
@@ -377,14 +331,10 @@ impl<H: TxnHost> TxnCoordinator<H> {
         Ok(())
     }
 
-    /// Gives the locked shards their shares if those are too long for the `Commit`. Returns whether they are.
-    async fn stage(
-        &mut self,
-        txn: &TxnTry,
-        shares: &mut BTreeMap<ShardId, ShardShare<'static>>,
-    ) -> Result<bool, TryEnd> {
+    /// Gives the locked shards their shares if those are too long for the `Commit`.
+    async fn stage(&mut self, txn: &TxnTry, shares: &mut BTreeMap<ShardId, ShardShare<'static>>) -> Result<(), TryEnd> {
         let bytes = || shares.values().map(ShardShare::request_bytes).sum::<usize>();
-        let Some(most) = self.host.stages_beyond().filter(|most| bytes() > *most) else { return Ok(false) };
+        let Some(most) = self.host.stages_beyond().filter(|most| bytes() > *most) else { return Ok(()) };
         let mut staged = Vec::new();
         for (shard, share) in shares.iter_mut().filter(|(shard, _)| self.locked.contains(shard)) {
             if let ShardShare::Run(request) = share {
@@ -406,7 +356,7 @@ impl<H: TxnHost> TxnCoordinator<H> {
                 }
             }
         }
-        Ok(true)
+        Ok(())
     }
 
     /// Returns the reply of the anchor's share.
@@ -462,7 +412,7 @@ impl<H: TxnHost> TxnCoordinator<H> {
         }
         self.effort.waits += 1;
         self.host.pause(std::mem::replace(pause, LONGEST_WAIT_US.min(2 * *pause))).await;
-        if self.host.has_company() { Err(TryEnd::Over(TxnEnd::Company)) } else { Ok(()) }
+        Ok(())
     }
 }
 

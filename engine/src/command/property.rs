@@ -75,8 +75,6 @@ properties! {
     MOVES "moves"
     /// It is a write that may give another result on equal data, by chance or by the time.
     VARIES "varies"
-    /// Its reply shows a deadline or an age, or depends on whether a given time has passed.
-    TIMED "timed"
     /// The port for Sentinel clients has it. That port may need no login, so it must show or change no data.
     OF_SENTINEL "of_sentinel"
     /// Its forecast tells how long its reply may be.
@@ -134,14 +132,6 @@ impl Spec {
             }
             _ => self.has(Property::EXPIRES),
         }
-    }
-
-    /// Whether its reply may depend on the very time at which it runs, even if no key expires meanwhile.
-    pub fn depends_on_time(&self, args: &[&[u8]]) -> bool {
-        let compares = |arg: &&[u8]| {
-            ["gt", "lt", "exat", "pxat", "absttl"].iter().any(|it| arg.eq_ignore_ascii_case(it.as_bytes()))
-        };
-        self.has(Property::TIMED) || self.sets_expiry(args) && args.iter().any(compares)
     }
 
     /// Whether its writes with these arguments do not depend on the present values.

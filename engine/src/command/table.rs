@@ -195,8 +195,8 @@ const ROWS: &[Spec] = &commands! {
     142 "renamenx" 3 "write fast" (1 2 1 "RW access delete" "OW insert") "keyspace" {"fills sliced"} Shard, Some(keys::renamenx), writes("g:rename_to", Carry, Rewritten(keys::replay_carry)); "generic" "1.0.0" "O(N) with the length of the value" "Gives a value another key that does not exist, in the same shard."
     143 "copy" -3 "write denyoom" (1 2 1 "RO access" "OW update") "keyspace" {"other_database scans sliced"} Shard, Some(keys::copy), writes("g:copy_to", Carry, Rewritten(keys::replay_carry)); "generic" "6.2.0" "O(N) with the length of the value" "Copies a value to another key in the same shard, or to another database."
     144 "move" 3 "write fast" (1 2 1 "RW access update") "keyspace" {"other_database fills sliced"} Shard, Some(keys::shift), writes("g:move_to", Carry, Rewritten(keys::replay_move)); "generic" "1.0.0" "O(N) with the length of the value" "Moves a key to another database."
-    145 "dump" 2 "readonly" (1 1 1 "RO access") "keyspace" ["varies"] {"shows_values timed in_parts"} Key, Some(dump::dump); "generic" "2.6.0" "O(N) with the length of the value" "A value in the format of Redis's files, for RESTORE."
-    146 "restore" -4 "write denyoom" (1 1 1 "OW update") "keyspace dangerous" {"fills sliced timed payload ttl_argument"} Key, Some(dump::restore),
+    145 "dump" 2 "readonly" (1 1 1 "RO access") "keyspace" ["varies"] {"shows_values in_parts"} Key, Some(dump::dump); "generic" "2.6.0" "O(N) with the length of the value" "A value in the format of Redis's files, for RESTORE."
+    146 "restore" -4 "write denyoom" (1 1 1 "OW update") "keyspace dangerous" {"fills sliced payload ttl_argument"} Key, Some(dump::restore),
         writes("g:restore", Replace, Rewritten(dump::replay)) costs(dump::costs) short_if(dump::is_short); "generic" "2.6.0" "O(N) with the length of the value" "Sets a key to what DUMP has given, here or at a Redis."
     147 "randomkey" 1 "readonly" (0 0 0) "keyspace" [">all_shards <special varies"] {"all_shards"} Node, None; "generic" "1.0.0" "O(1)" "Some key of the database."
     148 "keys" 2 "readonly" (0 0 0) "keyspace dangerous" [">all_shards unordered"] {"all_shards scans"} Every(Concat), Some(keys::keys); "generic" "1.0.0" "O(N) with N keys" "All keys of the database that match a pattern."
@@ -207,21 +207,21 @@ const ROWS: &[Spec] = &commands! {
     151 "pexpire" -3 "write fast" (1 1 1 "RW update") "keyspace" {"expires no_values"} Key, Some(expire::set, "pexpire", Clause::Millis),
         writes("g:expire", Expire(0), Rewritten(|it| expire::replay(it, Clause::Millis)))
         costs(|it, args, _| expire::foresee(it, args, Clause::Millis)); "generic" "2.6.0" "O(1)" "Sets a key's time to live in milliseconds."
-    152 "expireat" -3 "write fast" (1 1 1 "RW update") "keyspace" {"expires no_values timed"} Key, Some(expire::set, "expireat", Clause::AtSecond),
+    152 "expireat" -3 "write fast" (1 1 1 "RW update") "keyspace" {"expires no_values"} Key, Some(expire::set, "expireat", Clause::AtSecond),
         writes("g:expire", Expire(0), Rewritten(|it| expire::replay(it, Clause::AtSecond)))
         costs(|it, args, _| expire::foresee(it, args, Clause::AtSecond)); "generic" "1.2.0" "O(1)" "Sets when a key expires, in Unix seconds."
-    153 "pexpireat" -3 "write fast" (1 1 1 "RW update") "keyspace" {"expires no_values timed"} Key, Some(expire::set, "pexpireat", Clause::AtMilli),
+    153 "pexpireat" -3 "write fast" (1 1 1 "RW update") "keyspace" {"expires no_values"} Key, Some(expire::set, "pexpireat", Clause::AtMilli),
         writes("g:expire", Expire(0), Rewritten(|it| expire::replay(it, Clause::AtMilli)))
         costs(|it, args, _| expire::foresee(it, args, Clause::AtMilli)); "generic" "2.6.0" "O(1)" "Sets when a key expires, in Unix milliseconds."
-    154 "ttl" 2 "readonly fast" (1 1 1 "RO access") "keyspace" ["varies"] {"no_values timed"} Key, Some(expire::ttl); "generic" "1.0.0" "O(1)" "Seconds that a key has left."
-    155 "pttl" 2 "readonly fast" (1 1 1 "RO access") "keyspace" ["varies"] {"no_values timed"} Key, Some(expire::pttl); "generic" "2.6.0" "O(1)" "Milliseconds that a key has left."
-    156 "expiretime" 2 "readonly fast" (1 1 1 "RO access") "keyspace" {"no_values timed"} Key, Some(expire::expiretime); "generic" "7.0.0" "O(1)" "When a key expires, in Unix seconds."
-    157 "pexpiretime" 2 "readonly fast" (1 1 1 "RO access") "keyspace" {"no_values timed"} Key, Some(expire::pexpiretime); "generic" "7.0.0" "O(1)" "When a key expires, in Unix milliseconds."
+    154 "ttl" 2 "readonly fast" (1 1 1 "RO access") "keyspace" ["varies"] {"no_values"} Key, Some(expire::ttl); "generic" "1.0.0" "O(1)" "Seconds that a key has left."
+    155 "pttl" 2 "readonly fast" (1 1 1 "RO access") "keyspace" ["varies"] {"no_values"} Key, Some(expire::pttl); "generic" "2.6.0" "O(1)" "Milliseconds that a key has left."
+    156 "expiretime" 2 "readonly fast" (1 1 1 "RO access") "keyspace" {"no_values"} Key, Some(expire::expiretime); "generic" "7.0.0" "O(1)" "When a key expires, in Unix seconds."
+    157 "pexpiretime" 2 "readonly fast" (1 1 1 "RO access") "keyspace" {"no_values"} Key, Some(expire::pexpiretime); "generic" "7.0.0" "O(1)" "When a key expires, in Unix milliseconds."
     158 "persist" 2 "write fast" (1 1 1 "RW update") "keyspace" {"no_values"} Key, Some(expire::persist), writes("g:persist", Expire(u64::MAX), Rewritten(expire::replay_persist)); "generic" "2.2.0" "O(1)" "Takes a key's time to live away."
     159 "object" -2 "" (0 0 0) "" Session, None; "generic" "2.2.3" "Depends on the subcommand." "Container of the commands about how values are kept."
     160 "object|encoding" 3 "readonly" (2 2 1 "RO") "keyspace" ["varies"] {"inspects"} Key, Some(keys::object_encoding); "generic" "2.2.3" "O(1)" "How Redis would encode the value."
     161 "object|refcount" 3 "readonly" (2 2 1 "RO") "keyspace" ["varies"] {"inspects"} Key, Some(keys::object_refcount); "generic" "2.2.3" "O(1)" "Always 1: values are not shared."
-    162 "object|idletime" 3 "readonly" (2 2 1 "RO") "keyspace" ["varies"] {"inspects timed of_primary"} Key, Some(keys::object_idletime); "generic" "2.2.3" "O(1)" "Seconds since the key was last read or written, or fewer."
+    162 "object|idletime" 3 "readonly" (2 2 1 "RO") "keyspace" ["varies"] {"inspects of_primary"} Key, Some(keys::object_idletime); "generic" "2.2.3" "O(1)" "Seconds since the key was last read or written, or fewer."
     163 "object|freq" 3 "readonly" (2 2 1 "RO") "keyspace" ["varies"] {"no_values inspects"} Key, Some(keys::object_freq); "generic" "4.0.0" "O(1)" "Uses of the key on this node, up to 7; needs an LFU policy."
     164 "object|help" 2 "loading stale" (0 0 0) "keyspace" {"stateless"} Session, None; "generic" "6.2.0" "O(1)" "Prints this help."
 
@@ -311,7 +311,7 @@ const ROWS: &[Spec] = &commands! {
 
     374 "swapdb" 3 "write fast" (0 0 0) "keyspace dangerous" {"all_shards coordinated"} Node, None; "server" "4.0.0" "O(N) with N keys" "Exchanges the keys of two databases."
     375 "save" 1 "admin noscript no_async_loading no_multi" (0 0 0) "" {"audited"} Node, None; "server" "1.0.0" "O(N) with N keys" "Has each core take a snapshot, and waits for that."
-    376 "restore-asking" -4 "write denyoom asking" (1 1 1 "OW update") "keyspace dangerous" {"fills sliced timed payload ttl_argument"} Key, Some(dump::restore),
+    376 "restore-asking" -4 "write denyoom asking" (1 1 1 "OW update") "keyspace dangerous" {"fills sliced payload ttl_argument"} Key, Some(dump::restore),
         writes("g:restore", Replace, Rewritten(dump::replay)) costs(dump::costs) short_if(dump::is_short); "server" "3.0.0" "O(N) with the length of the value" "RESTORE, as MIGRATE of a Redis Cluster sends it."
 
     377 "sentinel|primaries" 2 "noscript loading stale" (0 0 0) "connection" {"deferred of_sentinel"} Node, None; "sentinel" "8.0.0" "O(N) with N nodes" "The same as MASTERS."

@@ -37,7 +37,7 @@ use gridkv_net::resp::Writer;
 
 use super::checks::{GrantedLock, LookAhead};
 use super::host::most_shared;
-use super::lines::{CoreLines, TurnInLines};
+use super::lines::CoreLines;
 use super::ticket::SpanningTicket;
 use super::{KEY_WEIGHT, LineKeys, REPLY_LOST, ShardHost, TxnPlaces, WorkResults, note_use, refusal, without_commit};
 use crate::cluster::requests::{ShareAnswer, ShareKind, level_of};
@@ -151,8 +151,6 @@ pub(super) struct CommandShares<'a> {
     shards: BTreeMap<ShardId, ShardCommands<'a>>,
     anchor: ShardId,
     only_reads: bool,
-    /// Whether a reply [depends on the time](Spec::depends_on_time), which the locks do not know yet.
-    is_timed: bool,
     /// Whether it is so large that its locks tell no replies, which would cost a second run of all commands.
     is_oversized: bool,
     /// Whether the anchor's keys are locked in all tries, and in this one.
@@ -184,7 +182,6 @@ impl<'a> CommandShares<'a> {
             shards,
             anchor: ShardId(0),
             only_reads: true,
-            is_timed: false,
             is_oversized: false,
             locks_anchor,
             clock,
@@ -205,9 +202,8 @@ impl<'a> CommandShares<'a> {
             }
         }
         all.shards.values_mut().for_each(|shard| shard.packed = std::mem::take(&mut shard.packer).into_bytes());
-        let worth = |(shard, commands): (&ShardId, &ShardCommands<'_>)| match all.is_shared() {
-            true => (0, commands.commands as usize, *shard),
-            false => (CoreLines::of(places.core()).uses_of(*shard), commands.packed.len() / FREE_BYTES, *shard),
+        let worth = |(shard, commands): (&ShardId, &ShardCommands<'_>)| {
+            (CoreLines::of(places.core()).uses_of(*shard), commands.packed.len() / FREE_BYTES, *shard)
         };
         all.anchor = match places {
             TxnPlaces::Shards(_) => all.shards.iter().map(worth).max()?.2,
@@ -270,7 +266,6 @@ impl<'a> CommandShares<'a> {
         let (shard_of, keys) = (|key| places.of(keyspace.locate(key)), || spec.keys(args).map(|at| args[at]));
         let first = shard_of(keys().next().filter(|_| spec.key_pattern(args).is_none())?);
         self.only_reads &= !writes(spec);
-        self.is_timed |= spec.depends_on_time(args);
         // The reply of a pop is never refused, but must fit into a message.
         let is_risky = may_meet_limit(spec, args) || shows_data && writes(spec) && !places.is_alone();
         let care = match () {
@@ -298,12 +293,6 @@ impl<'a> CommandShares<'a> {
         Some(ReplySource::Shards(spec, args.to_vec(), shards, Some(split.gathering(merge))))
     }
 
-    /// Whether its works are those of several clients. Their commands then show which shard is the busiest. If several
-    /// are, all nodes must choose the same anchor, or each would lock the keys that the other commits on.
-    fn is_shared(&self) -> bool {
-        self.works.iter().any(|placed| placed.work.client.id != self.works[0].work.client.id)
-    }
-
     /// The number of its keys, and the bytes of its commands.
     fn size(&self) -> (usize, usize) {
         let keys = self.shards.values().map(|shard| shard.keys.len() + shard.watched.len()).sum();
@@ -317,29 +306,16 @@ impl<'a> CommandShares<'a> {
         shards.chunks(shards.len().div_ceil(keys / KEYS_PER_WAVE + 1).max(1))
     }
 
-    /// How many works it has taken.
-    pub(super) fn works(&self) -> usize {
-        self.works.len()
-    }
-
-    pub(super) fn may_be_followed(&self, works: usize) -> bool {
-        self.is_open && !self.only_reads && self.works.len() == works
-    }
-
-    pub(super) fn line_keys(&self) -> LineKeys {
+    fn line_keys(&self) -> LineKeys {
         let (keyspace, locked) = (self.core.topology.owners.keyspace(), self.shards.iter());
         let locked = locked.filter(|(shard, _)| **shard != self.anchor).flat_map(|(_, shard)| shard.named_keys());
         (locked.map(|key| keyspace.locate(key)).collect(), self.shards.keys().copied().collect())
     }
 
-    /// As [`SpanningWork::run`](super::SpanningWork::run).
-    pub(super) async fn run(self, turn: Option<TurnInLines>) -> WorkResults {
+    /// Returns the results of the first works, at least one.
+    pub(super) async fn run(self) -> WorkResults {
         let (places, works) = (self.places, self.works);
-        let place = turn.as_ref().map(|turn| turn.place.clone());
-        let ran = self.run_all(turn).await;
-        // It may have been refused before its transaction.
-        place.filter(|_| !ran.as_ref().is_ok_and(Vec::is_empty)).inspect(|place| place.leave(false));
-        match ran {
+        match self.run_all().await {
             Ok(results) => {
                 works
                     .iter()
@@ -348,15 +324,12 @@ impl<'a> CommandShares<'a> {
                 results.into_iter().map(Ok).collect()
             }
             // Any of them may have run, or each has waited as long as it may.
-            Err(Err(WorkHalt::Error(error)))
-                if matches!(error, WorkError::Unknown(_)) || error == WorkError::Late && !works[0].is_joined =>
-            {
+            Err(Err(WorkHalt::Error(error @ (WorkError::Unknown(_) | WorkError::Late)))) => {
                 works.iter().map(|_| Err(error.clone().into())).collect()
             }
-            Err(_) if works[0].is_joined => Vec::new(),
             // Nothing was done, and that may not be the fault of the first work.
             Err(_) if works.len() > 1 => {
-                Box::pin(CommandShares::of(places, &works[..1]).expect("it is among the others").run(None)).await
+                Box::pin(CommandShares::of(places, &works[..1]).expect("it is among the others").run()).await
             }
             Err(result) => vec![result],
         }
@@ -364,7 +337,7 @@ impl<'a> CommandShares<'a> {
 
     /// Fails with the result of the first work, if there is no reply for each.
     #[expect(clippy::result_large_err, reason = "it is the result of a work, which the caller returns")]
-    async fn run_all(mut self, turn: Option<TurnInLines>) -> Result<Vec<WorkResult>, Result<WorkResult, WorkHalt>> {
+    async fn run_all(mut self) -> Result<Vec<WorkResult>, Result<WorkResult, WorkHalt>> {
         let (core, placed) = (self.core, self.works[0]);
         let ((keys, bytes), is_alone) = (self.size(), self.places.is_alone());
         self.is_oversized = !is_alone && is_oversized(keys, bytes);
@@ -391,8 +364,7 @@ impl<'a> CommandShares<'a> {
         if is_alone || !self.only_reads || !read_without_locks(&mut self, Planted::default()).await.map_err(Err)? {
             // The step of its commit would have the anchor's commands twice.
             self.locks_anchor[0] = !is_alone && bytes > MOST_SHARED / 4;
-            let Some(replies) = self.commit(turn).await? else { return Ok(Vec::new()) };
-            self.replies = replies;
+            self.replies = self.commit().await?;
             self.ticket.on_replies(&mut self.replies);
             self.add_foreseen();
         }
@@ -421,18 +393,13 @@ impl<'a> CommandShares<'a> {
         Ok(results)
     }
 
-    /// Runs the transaction, and returns the replies of its shares; `None` if it begins again with further guests.
+    /// Runs the transaction, and returns the replies of its shares.
     #[expect(clippy::result_large_err, reason = "it is the result of a work, which the caller returns")]
-    async fn commit(
-        &mut self,
-        mut taken: Option<TurnInLines>,
-    ) -> Result<Option<BTreeMap<ShardId, Vec<u8>>>, Result<WorkResult, WorkHalt>> {
+    async fn commit(&mut self) -> Result<BTreeMap<ShardId, Vec<u8>>, Result<WorkResult, WorkHalt>> {
         let placed = self.works[0];
         loop {
-            let turn = self.places.turn(taken.take(), || self.line_keys()).await;
-            match (self.places.transact(placed, turn, self).await, self.refusal.take()) {
-                ((TxnEnd::Committed(replies), _), _) => return Ok(Some(replies)),
-                ((TxnEnd::Company, _), _) => return Ok(None),
+            match (self.places.transact(placed, self.line_keys(), self).await, self.refusal.take()) {
+                ((TxnEnd::Committed(replies), _), _) => return Ok(replies),
                 ((TxnEnd::Over, _), Some(why)) => return Err(Err(WorkHalt::Error(refusal(placed, &why)))),
                 ((TxnEnd::Refused(reply), _), _)
                     if CheckReply::read(&reply) == CheckReply::Outdated && !self.locks_anchor[0] =>
@@ -571,7 +538,7 @@ impl<'a> CommandShares<'a> {
 
 impl TxnWork for CommandShares<'_> {
     fn plan(&mut self, busy: Option<ShardId>) -> (ShardId, WantedLocks) {
-        self.anchor = busy.filter(|_| !self.places.is_alone() && !self.is_shared()).unwrap_or(self.anchor);
+        self.anchor = busy.filter(|_| !self.places.is_alone()).unwrap_or(self.anchor);
         let (anchor, is_timed) = (self.anchor, !self.places.is_alone());
         // Equal lifetimes must give equal deadlines, and none may begin before its primary's clock.
         let setters = || self.shards.iter().filter(|(_, commands)| commands.sets_expiry).map(|(shard, _)| *shard);
@@ -621,15 +588,6 @@ impl TxnWork for CommandShares<'_> {
     fn weight(&self) -> usize {
         let (keys, bytes) = self.size();
         bytes + KEY_WEIGHT * keys
-    }
-
-    fn is_foreseen(&self) -> bool {
-        let is_told = |(shard, commands): (&ShardId, &ShardCommands<'_>)| {
-            *shard == self.anchor
-                || self.told.get(shard).is_some_and(|it| !commands.has_replies || !it.replies.is_empty())
-        };
-        let may_owe = self.places.is_unsequenced(self.works[0]);
-        may_owe && !self.is_timed && !self.ticket.is_needed() && self.shards.iter().all(is_told)
     }
 }
 

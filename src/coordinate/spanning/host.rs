@@ -4,7 +4,6 @@
 //! Each core gets all of its requests in one message, and answers with one.
 
 use std::collections::BTreeMap;
-use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use futures_channel::oneshot;
@@ -18,7 +17,7 @@ use gridkv_engine::hash::ShardId;
 use gridkv_net::budget::Reservation;
 use gridkv_net::request::MOST_SPANNING_BYTES;
 
-use super::lines::{CoreLines, PlaceInLines};
+use super::lines::CoreLines;
 use crate::clock::random_seed;
 use crate::cluster::requests::{ShareAnswer, ShareKind, ShareReply, ShareTerms, level_of};
 use crate::coordinate::work::PlacedWork;
@@ -28,8 +27,7 @@ use crate::data::atomic::WorkError;
 use crate::data::share::MOST_SHARED;
 use crate::executor;
 
-pub(super) type ShardRequests = Vec<(ShardId, Vec<u8>)>;
-type ShardReply = Result<ShareAnswer, WorkError>;
+type ShardRequests = Vec<(ShardId, Vec<u8>)>;
 
 /// Nothing waits for a `Forget`. So those of this time leave together, and share their packets and wake-ups.
 const FORGET_AFTER: Duration = Duration::from_millis(10);
@@ -44,10 +42,10 @@ const MOST_IN_COMMIT: usize = 16 << 20;
 
 /// The [`TxnHost`] of one transaction in a cluster.
 pub(in crate::coordinate) struct ShardHost<'a> {
-    pub(super) core: &'a CoreRc,
-    pub(super) level: Level,
+    core: &'a CoreRc,
+    level: Level,
     /// As [`TxnTry::layout`].
-    pub(super) layout: u64,
+    layout: u64,
     /// The memory of the replies to its steps, if that is limited.
     memory: Option<Vec<Reservation>>,
     began: Instant,
@@ -55,10 +53,10 @@ pub(in crate::coordinate) struct ShardHost<'a> {
     busy_before: Millis,
     /// How much longer than usual its steps and pauses have taken.
     delay: Duration,
-    /// That of the first try.
-    pub(super) age: Option<u64>,
-    /// The place at which guests wait for it.
-    pub(super) place: Option<Rc<PlaceInLines>>,
+    /// The age of the first try.
+    age: Option<u64>,
+    /// Whether a client waits for the transaction. None waits for a recovery.
+    pub(super) has_client: bool,
     /// Steps without a reply that have not left yet.
     told: ShardRequests,
     /// The error for a client about the last step that has not run.
@@ -67,9 +65,9 @@ pub(in crate::coordinate) struct ShardHost<'a> {
 
 impl<'a> ShardHost<'a> {
     pub(in crate::coordinate) fn new(core: &'a CoreRc, level: Level, layout: u64) -> ShardHost<'a> {
-        let (memory, delay, age, place, told, last_error) = Default::default();
+        let (memory, delay, age, has_client, told, last_error) = Default::default();
         let (began, busy_before) = (Instant::now(), busy_ms(core));
-        ShardHost { core, level, layout, memory, began, busy_before, delay, age, place, told, last_error }
+        ShardHost { core, level, layout, memory, began, busy_before, delay, age, has_client, told, last_error }
     }
 
     /// For the work of a client: a reply is lost if the clients' memory has no room for it.
@@ -85,9 +83,9 @@ impl<'a> ShardHost<'a> {
     }
 
     /// Runs requests of one kind in their shards. Returns the replies in the same order.
-    pub(in crate::coordinate) async fn request(&self, kind: ShareKind, requests: ShardRequests) -> Vec<ShardReply> {
-        let mut replies: Vec<ShardReply> = requests.iter().map(|_| Err(WorkError::core_lost())).collect();
-        let (mut begun, mut own, has_client) = (Vec::new(), None, self.place.is_some());
+    pub(in crate::coordinate) async fn request(&self, kind: ShareKind, requests: ShardRequests) -> Vec<ShareReply> {
+        let mut replies: Vec<ShareReply> = requests.iter().map(|_| Err(WorkError::core_lost())).collect();
+        let (mut begun, mut own, has_client) = (Vec::new(), None, self.has_client);
         // The memory for the replies of prepared shares is taken before the commit.
         let is_limited = self.memory.is_some() && kind != ShareKind::Step;
         let terms = ShareTerms { kind, level: self.level, is_limited, layout: self.layout };
@@ -108,7 +106,7 @@ impl<'a> ShardHost<'a> {
             self.core.topology.inboxes[owner].send(CoreMessage::Run(Box::new(answer))).await;
             begun.push((places, told));
         }
-        let mut fill = |places: Vec<usize>, got: Vec<ShardReply>| {
+        let mut fill = |places: Vec<usize>, got: Vec<ShareReply>| {
             places.into_iter().zip(got).for_each(|(at, it)| replies[at] = it)
         };
         if let Some((places, own)) = own {
@@ -133,7 +131,7 @@ impl<'a> ShardHost<'a> {
         }
     }
 
-    pub(super) fn by_owner(&self, requests: ShardRequests) -> BTreeMap<usize, (Vec<usize>, ShardRequests)> {
+    fn by_owner(&self, requests: ShardRequests) -> BTreeMap<usize, (Vec<usize>, ShardRequests)> {
         let (owners, mut by_owner) = (&self.core.topology.owners, BTreeMap::<_, (Vec<_>, Vec<_>)>::new());
         // The shard of an overdue transaction comes from another node.
         for (at, request) in requests.into_iter().enumerate().filter(|(_, it)| it.0.0 < owners.keyspace().shards.get())
@@ -160,12 +158,12 @@ fn begin_one(core: &CoreRc, terms: ShareTerms, (shard, request): &(ShardId, Vec<
 ///
 /// If a client has waited in vain for the release of a committed share, that release stays under way, so that the
 /// client's later reads wait for it. These are few: a shard that takes no release gives no further lock either.
-pub(super) fn begin(
+fn begin(
     core: &CoreRc,
     terms: ShareTerms,
     requests: ShardRequests,
     has_client: bool,
-) -> impl Future<Output = Vec<ShardReply>> + use<> {
+) -> impl Future<Output = Vec<ShareReply>> + use<> {
     let is_awaited = |step: &[u8]| has_client && terms.kind == ShareKind::Step && TxnStep::try_of_share(step).is_some();
     let begun =
         Vec::from_iter(requests.into_iter().map(|it| (begin_one(core, terms, &it), is_awaited(&it.1).then_some(it))));
@@ -173,7 +171,7 @@ pub(super) fn begin(
     async move {
         let mut replies = Vec::with_capacity(begun.len());
         for (told, release) in begun {
-            let reply = told.await.map_or(Err(WorkError::NoLog), |reply| reply.map_err(WorkError::decode));
+            let reply = told.await.unwrap_or(Err(WorkError::NoLog));
             if let Some(release) = release.filter(|_| reply.is_err()) {
                 drop(begin_one(&core, ShareTerms { kind: ShareKind::OwedStep, level: Level::One, ..terms }, &release));
             }
@@ -221,10 +219,6 @@ impl TxnHost for ShardHost<'_> {
         (self.delay + of_peers).min(most).as_millis() as Millis
     }
 
-    fn has_company(&self) -> bool {
-        self.place.as_ref().is_some_and(|place| place.has_guests())
-    }
-
     fn stages_beyond(&self) -> Option<usize> {
         stages(self.core).then_some(MOST_IN_COMMIT)
     }
@@ -243,7 +237,7 @@ impl TxnHost for ShardHost<'_> {
         if replies.iter().all(Result::is_ok) {
             self.delay += began.elapsed().saturating_sub(USUAL_DELAY);
         }
-        let mut result = |reply: ShardReply| match reply {
+        let mut result = |reply: ShareReply| match reply {
             Ok(ShareAnswer { bytes, memory, .. }) => {
                 if let Some((all, memory)) = self.memory.as_mut().zip(memory).filter(|(_, it)| it.bytes() > 0) {
                     all.push(memory);

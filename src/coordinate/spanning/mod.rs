@@ -12,8 +12,7 @@
 //!
 //! `host` carries steps and reads to the logs of shards, and `cores` to the cores themselves. `lines` lets this core's
 //! transactions take turns at a key. `checks` says what is asked with a lock. `loans` fetches keys, and `guesses` names
-//! those that a script will probably use next. `ticket` gets the turn of messages. `unsequenced` has the shortcuts that
-//! only a cluster without a sequencer needs.
+//! those that a script will probably use next. `ticket` gets the turn of messages.
 //!
 //! Not here: the protocol ([`gridkv_cluster::spanning`]), and what a shard does (`cluster/requests/spanning.rs`).
 
@@ -28,7 +27,6 @@ pub(crate) mod layout;
 mod lines;
 mod loans;
 mod ticket;
-mod unsequenced;
 mod values;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,7 +34,7 @@ use std::time::Instant;
 
 use gridkv_cluster::planted::Planted;
 use gridkv_cluster::quorum::Level;
-use gridkv_cluster::spanning::coordinator::{self, TxnCoordinator, TxnEnd, TxnHost, TxnWork};
+use gridkv_cluster::spanning::coordinator::{self, TxnCoordinator, TxnEnd, TxnWork};
 use gridkv_cluster::spanning::step::ShardShare;
 use gridkv_engine::command::{AtomicRole, Route, script_keys};
 use gridkv_engine::hash::{KeyHash, ShardId};
@@ -55,8 +53,7 @@ use crate::data::share::CheckReply;
 use commands::CommandShares;
 use cores::CoreTransaction;
 use gridkv_engine::reply::Reply;
-use lines::{CoreLines, EarlierTries, TurnInLines};
-use unsequenced::{joining, sharing};
+use lines::{CoreLines, TurnInLines};
 use values::LentWork;
 
 /// A transaction may wait and try again for so many times as long as a plain request may take.
@@ -100,11 +97,6 @@ impl<'a> TxnPlaces<'a> {
         matches!(self, TxnPlaces::Cores(_))
     }
 
-    /// Whether some work takes the shortcuts of [`unsequenced`].
-    fn is_unsequenced(self, placed: &PlacedWork) -> bool {
-        !self.is_alone() && unsequenced::applies(self.core(), placed)
-    }
-
     /// The place of a key. A core is named by its first shard.
     fn of(self, hash: KeyHash) -> ShardId {
         let owners = &self.core().topology.owners;
@@ -126,21 +118,12 @@ impl<'a> TxnPlaces<'a> {
         }
     }
 
-    /// Waits for the turn of a transaction, unless it has that.
-    async fn turn(self, taken: Option<TurnInLines>, keys: impl FnOnce() -> LineKeys) -> TurnInLines {
-        if let Some(turn) = taken {
-            return turn;
-        }
-        let (keys, shards) = keys();
-        CoreLines::of(self.core()).join(keys, if self.is_alone() { Vec::new() } else { shards }, None).await
-    }
-
     /// As [`transact`].
-    async fn transact(self, placed: &PlacedWork, turn: TurnInLines, work: &mut impl TxnWork) -> TxnOutcome {
+    async fn transact(self, placed: &PlacedWork, keys: LineKeys, work: &mut impl TxnWork) -> TxnOutcome {
         match self {
-            TxnPlaces::Shards(core) => transact_in_turn(core, ShardHost::of(core, placed), turn, work).await,
+            TxnPlaces::Shards(core) => transact(core, ShardHost::of(core, placed), keys, work).await,
             TxnPlaces::Cores(cores) => {
-                let _turn = turn;
+                let _turn = CoreLines::of(cores.core).join((keys.0, Vec::new())).await;
                 match (TxnCoordinator::new(cores, 1, Planted::default()).run(work).await, cores.take_error()) {
                     (TxnEnd::Unknown, Some(why)) => {
                         (TxnEnd::Unknown, Some(WorkError::Unknown(format!("{PART_FAILED}{}", String::from(why)))))
@@ -153,78 +136,27 @@ impl<'a> TxnPlaces<'a> {
     }
 }
 
-/// Works that run as one transaction, by what travels.
-#[expect(clippy::large_enum_variant, reason = "one lives in the future of each transaction")]
-enum SpanningWork<'a> {
-    Commands(CommandShares<'a>),
-    Values(LentWork<'a>),
-}
-
-impl<'a> SpanningWork<'a> {
-    fn of(places: TxnPlaces<'a>, works: &'a [&'a PlacedWork]) -> SpanningWork<'a> {
-        // Commands end a round at a reply that may be long, and between reads and writes. Values do not.
-        let least = if works[0].is_joined { works.len().min(joining::LEAST_TURNS) } else { 1 };
-        CommandShares::of(places, works)
-            .filter(|shares| shares.works() >= least)
-            .map_or_else(|| SpanningWork::Values(LentWork::new(places, works)), SpanningWork::Commands)
-    }
-
-    /// Whether it takes locks, and may run so many works and further ones behind them.
-    fn may_be_followed(&self, works: usize) -> bool {
-        match self {
-            SpanningWork::Commands(shares) => shares.may_be_followed(works),
-            SpanningWork::Values(work) => work.may_be_followed(),
-        }
-    }
-
-    fn line_keys(&self) -> LineKeys {
-        match self {
-            SpanningWork::Commands(shares) => shares.line_keys(),
-            SpanningWork::Values(work) => work.line_keys(),
-        }
-    }
-
-    /// Returns the results of the first works. It has none if they are joined and must run one by one, or if their turn
-    /// goes on with further guests.
-    async fn run(self, turn: Option<TurnInLines>) -> WorkResults {
-        match self {
-            SpanningWork::Commands(shares) => shares.run(turn).await,
-            SpanningWork::Values(work) => work.run_all(turn).await,
-        }
-    }
-}
-
-/// Makes a round of the first works of a pipeline: those that need the same place, or those that are worth joining.
+/// Makes a round of the first works of a pipeline: those that need the same place.
 pub(crate) fn first_round(core: &CoreRc, mut works: impl Iterator<Item = PlacedWork>) -> WorkRound {
     let mut round = Vec::from_iter(works.next());
-    let next = works.find_map(|placed| match round[0].shares_round_with(&placed, core) {
-        true => {
-            round.push(placed);
-            None
+    for placed in works {
+        if !round[0].shares_round_with(&placed, core) {
+            break;
         }
-        false => Some(placed),
-    });
-    if let Some(next) = next.filter(|_| unsequenced::applies(core, &round[0])) {
-        joining::extend(core, &mut round, std::iter::once(next).chain(works));
+        round.push(placed);
     }
     round.into()
 }
 
-/// Runs the first works of a round as one transaction. The node `is_alone`, or its cluster spans. There is no result
-/// only if joined works must run one by one.
+/// Runs the first works of a round as one transaction, at least one. The node `is_alone`, or its cluster spans.
 pub(super) async fn run(core: &CoreRc, round: &WorkRound, is_alone: bool) -> RoundResults {
-    let began = Instant::now();
-    let results = if is_alone {
-        let (cores, works) = (CoreTransaction::new(core, &round[0]), Vec::from_iter(round.iter()));
-        SpanningWork::of(TxnPlaces::Cores(&cores), &works).run(None).await
-    } else if unsequenced::applies(core, &round[0]) {
-        sharing::run(core, round).await
-    } else {
-        SpanningWork::of(TxnPlaces::Shards(core), &Vec::from_iter(round.iter())).run(None).await
+    let (began, works) = (Instant::now(), Vec::from_iter(round.iter()));
+    let cores = is_alone.then(|| CoreTransaction::new(core, &round[0]));
+    let places = cores.as_ref().map_or(TxnPlaces::Shards(core), TxnPlaces::Cores);
+    let results = match CommandShares::of(places, &works) {
+        Some(shares) => shares.run().await,
+        None => LentWork::new(places, &works).run_all().await,
     };
-    if round[0].is_joined {
-        joining::on_end(core, round, results.len());
-    }
     let took = began.elapsed() / results.len().max(1) as u32;
     results.into_iter().map(|result| (result, took)).collect()
 }
@@ -250,52 +182,23 @@ pub(super) fn note_use(core: &CoreRc, placed: &PlacedWork, undeclared: &mut dyn 
 }
 
 /// Runs a transaction in its turn at the keys that it locks, and counts it.
-async fn transact(
-    core: &CoreRc,
-    host: ShardHost<'_>,
-    (locked, shards): LineKeys,
-    work: &mut impl TxnWork,
-) -> TxnOutcome {
-    transact_in_turn(core, host, CoreLines::of(core).join(locked, shards, None).await, work).await
-}
-
-async fn transact_in_turn(
-    core: &CoreRc,
-    mut host: ShardHost<'_>,
-    TurnInLines { place, began, is_stuck }: TurnInLines,
-    work: &mut impl TxnWork,
-) -> TxnOutcome {
+async fn transact(core: &CoreRc, mut host: ShardHost<'_>, keys: LineKeys, work: &mut impl TxnWork) -> TxnOutcome {
+    let TurnInLines { place, began, is_stuck } = CoreLines::of(core).join(keys).await;
     let timeout = core.replicated_log().map_or(0, |log| log.limits().timeout_ms);
     // The time in a line that moves does not count, so nobody starves. Behind a stuck lock each waits only once.
-    let EarlierTries { age, busy, took_ms } = place.earlier.get();
-    let waited = if is_stuck { began.elapsed().as_millis() as u64 } else { took_ms };
+    let waited = if is_stuck { began.elapsed().as_millis() as u64 } else { 0 };
     let left = (TIMEOUTS * timeout).saturating_sub(waited);
-    (host.age, host.place) = (age, Some(place.clone()));
+    host.has_client = true;
     let mut coordinator = TxnCoordinator::new(host, left, Planted::default());
-    coordinator.busy = busy;
     let end = if waited > 0 && left == 0 { TxnEnd::Late } else { coordinator.run(work).await };
-    let host = &mut coordinator.host;
     // The next transaction's locks follow these steps.
-    host.send_told().await;
-    let released = match coordinator.owed.take() {
-        Some(owed) => Some(host.release(owed).await),
-        None => None,
-    };
-    if end == TxnEnd::Company {
-        let took_ms = took_ms + host.now().saturating_sub(host.excused_ms());
-        place.earlier.set(EarlierTries { age: host.age, busy: coordinator.busy, took_ms });
-    } else {
-        place.leave(matches!(end, TxnEnd::Late | TxnEnd::Unreachable | TxnEnd::Unknown));
-    }
-    if let Some(released) = released {
-        released.await;
-    }
+    coordinator.host.send_told().await;
+    place.leave(matches!(end, TxnEnd::Late | TxnEnd::Unreachable | TxnEnd::Unknown));
     let counts = &mut core.state.borrow_mut().metrics;
-    let is_over = u64::from(end != TxnEnd::Company);
-    counts.spanning_transactions += is_over;
+    counts.spanning_transactions += 1;
     counts.spanning_retries += coordinator.effort.retries;
     counts.spanning_waits += coordinator.effort.waits;
-    counts.spanning_microseconds += is_over * began.elapsed().as_micros() as u64;
+    counts.spanning_microseconds += began.elapsed().as_micros() as u64;
     (end, coordinator.host.last_error)
 }
 
@@ -323,7 +226,7 @@ fn without_commit(placed: &PlacedWork, (end, last_error): TxnOutcome) -> Result<
             ),
         ),
         TxnEnd::Unreachable => last_error.unwrap_or(WorkError::Late),
-        TxnEnd::Late | TxnEnd::Over | TxnEnd::Company => WorkError::Late,
+        TxnEnd::Late | TxnEnd::Over => WorkError::Late,
     }))
 }
 

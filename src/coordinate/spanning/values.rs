@@ -33,7 +33,6 @@ use gridkv_net::request::packed::{Packer, Transaction, Watched};
 use super::checks::{FullPlace, GrantedLock, LookAhead};
 use super::guesses::{elements_of, next_names};
 use super::host::most_shared;
-use super::lines::TurnInLines;
 use super::ticket::SpanningTicket;
 use super::{KEY_WEIGHT, LineKeys, TxnPlaces, WorkResults, loans, note_use, refusal, without_commit};
 use crate::clock::random_seed;
@@ -50,8 +49,6 @@ use crate::data::share::{MOST_SHARED, ShareRequest};
 const FIXED_FROM: u32 = 2;
 /// Most bytes that one run fetches by itself.
 const MOST_FETCHED: usize = 16 << 20;
-/// Most bytes that are copied for a joined round.
-const MOST_LENT: usize = 256 << 10;
 /// A pass through so many lent keys takes about a millisecond.
 const MANY_KEYS: usize = 256;
 /// Most keys that work in a cluster uses without naming them.
@@ -76,9 +73,9 @@ const WRONG_CLOCK: &str = "CLOCK the clock of this node is too far from those of
 
 /// Works that run on lent keys.
 pub(super) struct LentWork<'a> {
-    pub(super) core: &'a CoreRc,
+    core: &'a CoreRc,
     places: TxnPlaces<'a>,
-    pub(super) round: &'a [&'a PlacedWork],
+    round: &'a [&'a PlacedWork],
     keyspace: Keyspace,
     /// The inner keys that it is known to use, and the listings.
     keys: BTreeSet<Vec<u8>>,
@@ -86,8 +83,8 @@ pub(super) struct LentWork<'a> {
     /// Those of the keys whose values it is not known to need, on a node that is alone.
     bare: BTreeSet<Vec<u8>>,
     /// Those of them that were asked for last, and are not lent yet.
-    pub(super) asked: (BTreeSet<Vec<u8>>, Vec<KeyListing>),
-    pub(super) lent: LentKeys,
+    asked: (BTreeSet<Vec<u8>>, Vec<KeyListing>),
+    lent: LentKeys,
     runs: u32,
     /// The time of all runs of this try.
     spent: Duration,
@@ -151,17 +148,12 @@ impl<'a> LentWork<'a> {
         }
     }
 
-    /// Only the first work of a transaction may watch keys, and all fail with it.
-    pub(super) fn may_be_followed(&self) -> bool {
-        Transaction::read(&self.round[0].work.packed).is_ok_and(|steps| steps.watched().next().is_none())
-    }
-
-    pub(super) fn line_keys(&self) -> LineKeys {
+    fn line_keys(&self) -> LineKeys {
         (self.keys.iter().map(|key| self.keyspace.locate(key)).collect(), Vec::new())
     }
 
-    /// As [`SpanningWork::run`](super::SpanningWork::run).
-    pub(super) async fn run_all(mut self, turn: Option<TurnInLines>) -> WorkResults {
+    /// Returns the results of the first works, at least one.
+    pub(super) async fn run_all(mut self) -> WorkResults {
         let (places, round) = (self.places, self.round);
         match places {
             TxnPlaces::Shards(core) if core.replicated_log().is_some_and(|log| log.view().quarantined) => {
@@ -171,11 +163,9 @@ impl<'a> LentWork<'a> {
             TxnPlaces::Cores(cores) => cores.will_read(),
         }
         if !places.is_alone() && (self.keys.len() > MOST_SPANNING_KEYS || self.has_long_lock()) {
-            turn.inspect(|turn| turn.place.leave(false));
             return vec![Err(WorkHalt::TooLarge)];
         }
-        let turn = places.turn(turn, || self.line_keys()).await;
-        match places.transact(round[0], turn, &mut self).await {
+        match places.transact(round[0], self.line_keys(), &mut self).await {
             (end @ (TxnEnd::Committed(_) | TxnEnd::Over), _) => {
                 if let TxnEnd::Committed(mut replies) = end {
                     self.ticket.on_replies(&mut replies);
@@ -199,13 +189,12 @@ impl<'a> LentWork<'a> {
                 }
                 self.results.iter().map(|_| without_commit(round[0], end.clone())).collect()
             }
-            (end, _) if end == TxnEnd::Company || round[0].is_joined => Vec::new(),
             // Each has waited as long as it may.
             (TxnEnd::Late, _) => round.iter().map(|_| Err(WorkError::Late.into())).collect(),
             // The shard that cannot take part may be one that only a later work needs.
             (TxnEnd::Unreachable | TxnEnd::NoRoom(_) | TxnEnd::TooLarge, _) if self.round.len() > 1 => {
                 drop(self);
-                Box::pin(LentWork::new(places, &round[..1]).run_all(None)).await
+                Box::pin(LentWork::new(places, &round[..1]).run_all()).await
             }
             end => vec![without_commit(round[0], end)],
         }
@@ -222,7 +211,7 @@ impl<'a> LentWork<'a> {
             })
     }
 
-    pub(super) fn shard_of(&self, key: &[u8]) -> ShardId {
+    fn shard_of(&self, key: &[u8]) -> ShardId {
         self.places.of(self.keyspace.locate(key))
     }
 
@@ -286,9 +275,7 @@ impl<'a> LentWork<'a> {
         if !self.places.is_alone() {
             self.lent.find_distant(self.asked.0.iter());
         }
-        // Such values are cheaper at their primaries.
-        let is_dear = copied > MOST_LENT || !self.lent.distant.is_empty();
-        if is_dear && self.round[0].is_joined { Err(WorkHalt::TooLarge) } else { Ok(()) }
+        Ok(())
     }
 
     /// Runs the works until they end, or miss keys or listings. Returns as [`LentWork::run_once`].
@@ -327,7 +314,7 @@ impl<'a> LentWork<'a> {
     }
 
     /// Runs the works once. Returns their results, the changed keys, and the time of the run.
-    pub(super) async fn run_once(&mut self) -> Result<(WorkResults, Vec<LentEntry>, Duration), WorkHalt> {
+    async fn run_once(&mut self) -> Result<(WorkResults, Vec<LentEntry>, Duration), WorkHalt> {
         self.pause_after_many_keys().await;
         let now_us = self.core.topology.clock.now_us();
         let now = self.clock.time().unwrap_or(now_us / 1000);
@@ -421,10 +408,6 @@ impl<'a> LentWork<'a> {
 
     async fn go_on(&mut self, granted: Vec<(ShardId, Vec<u8>)>) -> Result<WorkVerdict, WorkHalt> {
         let doubts = self.on_locks(granted);
-        // Alone, a script is refused its first write in a full shard, even one that takes no room.
-        if self.round[0].is_joined && !self.full.is_empty() {
-            return Err(WorkHalt::TooLarge);
-        }
         if !doubts.is_empty() {
             return Ok(WorkVerdict::More(self.locks_of(doubts.into_iter().map(|it| (it, Vec::new())).collect(), &[])));
         }
@@ -444,9 +427,6 @@ impl<'a> LentWork<'a> {
         if self.lent.is_doomed() {
             self.asked = (std::mem::take(&mut self.lent.missing), std::mem::take(&mut self.lent.unlisted));
             self.guess(&results);
-            if self.runs == 1 && self.listings.is_empty() && self.places.is_unsequenced(self.round[0]) {
-                Box::pin(self.scout(took)).await;
-            }
             let keys = self.lent.keys() + self.asked.0.len();
             if !self.places.is_alone() && keys > self.keys.len() + MOST_UNDECLARED {
                 return Err(WorkHalt::TooLarge);
@@ -534,10 +514,6 @@ impl TxnWork for LentWork<'_> {
                 self.guesses = None;
                 WorkVerdict::Again
             }
-            Err(_) if self.round[0].is_joined => {
-                self.results.clear();
-                WorkVerdict::Over
-            }
             // It may not be the fault of the first work.
             Err(_) if self.round.len() > 1 => {
                 *self = LentWork::new(self.places, &self.round[..1]);
@@ -552,13 +528,5 @@ impl TxnWork for LentWork<'_> {
 
     fn weight(&self) -> usize {
         self.round.iter().map(|placed| placed.work.packed.len()).sum::<usize>() + KEY_WEIGHT * self.keys.len()
-    }
-
-    fn is_foreseen(&self) -> bool {
-        let is_plain = self.places.is_unsequenced(self.round[0])
-            && self.listings.is_empty()
-            && self.lent.flushed.is_empty()
-            && !self.ticket.is_needed();
-        is_plain && !self.places.is_alone()
     }
 }

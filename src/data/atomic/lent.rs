@@ -38,7 +38,7 @@ const MOST_LISTINGS: usize = 32;
 /// Most replies that a run keeps, and most bytes of each.
 const MOST_LISTS: usize = 4;
 const LONGEST_LIST: usize = 2 << 20;
-/// The time of a run in a cluster, after which no further work begins. Each further round costs two round trips.
+/// The time of a run in a cluster, after which no further work begins. Each further round costs three round trips.
 pub(crate) const ROUND_SLICE: Duration = Duration::from_millis(5);
 /// The time of a script on the keys of a sequencer. One that needs more takes locks instead.
 pub(crate) const SEQUENCED_SCRIPT: Duration = Duration::from_millis(100);
@@ -91,8 +91,6 @@ pub(crate) struct LentKeys {
     /// Whether a run keeps some replies with several elements that its scripts have got; and those.
     pub(crate) keeps_lists: bool,
     pub(crate) lists: Vec<Vec<u8>>,
-    /// Whether some of its keys are not locked, so that no run counts.
-    pub(crate) is_scouting: bool,
     /// The first keys that the works of the last run have used, each with the number of its work.
     used: Vec<(usize, KeyHash)>,
 }
@@ -215,13 +213,7 @@ impl LentKeys {
     }
 
     pub(crate) fn is_doomed(&self) -> bool {
-        !self.missing.is_empty() || !self.unlisted.is_empty() || self.distant.has_questions || self.is_scouting
-    }
-
-    /// Drops the keys that were not locked, and what runs on those have missed.
-    pub(crate) fn end_scouting(&mut self, unlocked: &BTreeSet<Vec<u8>>) {
-        self.entries.retain(|key, _| !unlocked.contains(key));
-        (self.missing, self.unlisted, self.is_scouting) = Default::default();
+        !self.missing.is_empty() || !self.unlisted.is_empty() || self.distant.has_questions
     }
 
     /// Puts the keys into a scratch store, for a run at this time.

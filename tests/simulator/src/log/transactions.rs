@@ -15,7 +15,7 @@ use gridkv_cluster::map::{HIGHEST_VERSION, Map};
 use gridkv_cluster::planted::{Bug, Planted};
 use gridkv_cluster::quorum::Level;
 use gridkv_cluster::spanning::coordinator::{
-    OwedShares, StepError, StepResult, TxnCoordinator, TxnEnd, TxnHost, TxnWork, WantedLocks, WorkVerdict, scope_of,
+    StepError, StepResult, TxnCoordinator, TxnEnd, TxnHost, TxnWork, WantedLocks, WorkVerdict, scope_of,
 };
 use gridkv_cluster::spanning::reading::{ReadAge, TxnReads, read_without_locks};
 use gridkv_cluster::spanning::step::{LockScope, ShardShare, StepReply, TxnStep, TxnTry};
@@ -36,7 +36,7 @@ const MOST_NAMES: usize = 30;
 pub enum RequestForm {
     /// As a step of a transaction.
     Step,
-    /// As a release whose client has its reply.
+    /// As a release whose client has its reply already.
     OwedStep,
     #[expect(missing_docs)]
     Plain(RequestKind, Level),
@@ -65,6 +65,8 @@ pub struct TaskPost {
     pub copied: Option<Vec<CellNo>>,
     /// Its client's reply, if that leaves before the task ends.
     pub answer: Option<ListsFound>,
+    /// If the task's releases are late: those that its coordinator has given up, and that have not left yet.
+    pub owed: Option<Vec<(ShardId, Vec<u8>)>>,
     /// The map with which its last try began, and the shards that have since answered a share with no reply.
     pub unanswered: (Option<Arc<Map>>, Vec<ShardId>),
 }
@@ -151,6 +153,14 @@ impl TxnHost for TaskHost {
     }
 
     async fn ask(&mut self, steps: Vec<(ShardId, Vec<u8>)>) -> Vec<StepResult> {
+        let is_plain_release =
+            |step: &[u8]| matches!(TxnStep::read(step), Some((_, TxnStep::Release(ShardShare::Run(_)))));
+        if let Some(owed) = &mut self.post.borrow_mut().owed
+            && steps.iter().all(|(_, step)| is_plain_release(step))
+        {
+            owed.extend_from_slice(&steps);
+            return vec![Err(StepError::Unknown); steps.len()];
+        }
         let is_share = |step: &[u8]| TxnStep::try_of_share(step).is_some();
         let shares = Vec::from_iter(steps.iter().map(|(shard, step)| is_share(step).then_some(*shard)));
         let (results, absent) = (self.request(RequestForm::Step, steps).await, Ok(StepReply::Absent.to_bytes()));
@@ -184,7 +194,7 @@ pub struct ListWish {
     pub strays: bool,
     /// Whether it reads its lists first, and commits only if they are unchanged, if they are in several shards.
     pub watches: bool,
-    /// Whether it is answered at its commit; or, if it only reads in one shard, whether it does so like a scan.
+    /// Whether it is answered before its releases; or, if it only reads in one shard, whether it does so like a scan.
     pub is_quick: bool,
     /// Whether it first asks the copies on its node, if it only reads.
     pub asks_copies: bool,
@@ -301,8 +311,10 @@ impl ListWork {
             self.collect(&self.shards(), ReadAge::Present).await.map_err(unsent)?;
         }
         let mut coordinator = TxnCoordinator::new(self.host.clone(), 2 * timeout_ms, planted);
+        self.host.post.borrow_mut().owed = self.wish.is_quick.then(Vec::new);
         let end = coordinator.run(self).await;
-        if let (Some(owed), TxnEnd::Committed(replies)) = (coordinator.owed, &end) {
+        let owed = self.host.post.borrow_mut().owed.take().filter(|owed| !owed.is_empty());
+        if let (Some(owed), TxnEnd::Committed(replies)) = (owed, &end) {
             if !self.wish.strays && !self.wish.watches {
                 self.told.extend(replies.clone());
                 let replies = self.shards().iter().map(|shard| Ok(self.told[shard].clone())).collect();
@@ -368,15 +380,20 @@ impl ListWork {
     }
 
     /// Answers the client, whose next requests are reads that may be old. They must show its appends.
-    async fn answer_and_release(&mut self, mut owed: OwedShares) -> Result<(), ListFailure> {
+    async fn answer_and_release(&mut self, owed: Vec<(ShardId, Vec<u8>)>) -> Result<(), ListFailure> {
+        let (txn, _) = TxnStep::read(&owed[0].1).expect("the coordinator has written it");
         self.host.post.borrow_mut().answer = Some(Ok(self.found.clone()));
-        let (steps, before, life) = (owed.releases.len(), self.found.clone(), self.host.life());
+        let (steps, before, life) = (owed.len(), self.found.clone(), self.host.life());
         let reads = self.requests(self.host.layout, false).into_iter();
         let reads = reads.map(|(shard, bytes)| (shard, RequestForm::Plain(RequestKind::Read, Level::One), bytes));
-        let releases = owed.releases.drain(..).map(|(shard, step)| (shard, RequestForm::OwedStep, step));
+        let releases = owed.into_iter().map(|(shard, step)| (shard, RequestForm::OwedStep, step));
         let mut results = self.host.request_each(releases.chain(reads).collect()).await;
         let mut read = self.take(&self.shards(), results.split_off(steps));
-        let is_settled = owed.settle(&mut self.host, &results);
+        let has_share = |reply: &[u8]| matches!(StepReply::read(reply), Some(StepReply::Done(_) | StepReply::Absent));
+        let is_settled = results.iter().all(|result| result.as_deref().is_ok_and(has_share));
+        if is_settled {
+            self.host.tell(vec![(txn.anchor, TxnStep::Forget.to_bytes(&txn))]);
+        }
         if read.is_err() && !is_settled && self.host.life() == life {
             read = self.run_plain((RequestKind::Read, Level::One), self.host.layout, false).await;
         }
@@ -504,10 +521,6 @@ impl TxnWork for ListWork {
         let shares =
             self.requests(UNSTAMPED, true).into_iter().map(|(shard, bytes)| (shard, ShardShare::Run(bytes.into())));
         WorkVerdict::Ready { scope, shares: shares.collect() }
-    }
-
-    fn is_foreseen(&self) -> bool {
-        self.wish.is_quick
     }
 }
 

@@ -3,9 +3,6 @@
 //! A refused `Lock` costs a record on every copy. So the transactions of a core take turns at a key, in the order of
 //! their arrival, and a primary sees at most one rival from each core. The lines only save work: the locks decide.
 
-mod avoided;
-pub(super) mod guests;
-
 use std::cell::{Cell, RefCell, RefMut};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
@@ -15,8 +12,7 @@ use std::time::Instant;
 use gridkv_cluster::spanning::OverdueTxn;
 use gridkv_engine::hash::{KeyHash, NumberMap, ShardId};
 
-use self::avoided::{AvoidedHashes, CROWD};
-use self::guests::{OpenRound, RoundGuest};
+use super::LineKeys;
 use crate::clock::{random_seed, unix_us};
 use crate::cores::Core;
 
@@ -32,10 +28,8 @@ struct CoreTransactions {
     /// Random, and the number of the last try.
     name: Option<(u64, u64)>,
     last_age: u64,
-    /// The last transaction in the line of each key, and how many have wanted the key since the line was empty.
-    last: NumberMap<KeyHash, (Rc<Turn>, u32)>,
-    avoided: AvoidedHashes,
-    owed: usize,
+    /// The last transaction in the line of each key.
+    last: NumberMap<KeyHash, Rc<Turn>>,
     /// How many open and recent transactions use each shard, and the shards of the recent ones.
     uses: BTreeMap<ShardId, u32>,
     recent: VecDeque<ShardId>,
@@ -73,46 +67,17 @@ impl CoreLines {
         RefMut::map(self.0.borrow_mut(), |core| &mut core.forgets)
     }
 
-    /// The bytes of the shares that this core [owes](super::unsequenced::owed).
-    pub(super) fn owed(&self) -> RefMut<'_, usize> {
-        RefMut::map(self.0.borrow_mut(), |core| &mut core.owed)
-    }
-
-    /// Offers a guest to the last transaction in the line of each key, until one takes it.
-    pub(super) fn find_host<T>(&self, keys: &[KeyHash], offer: impl Fn(&mut OpenRound) -> Option<T>) -> Option<T> {
-        let CoreTransactions { last, avoided, .. } = &mut *self.0.borrow_mut();
-        keys.iter().find_map(|key| {
-            let (turn, wanted) = last.get_mut(key)?;
-            *wanted = wanted.saturating_add(1);
-            if *wanted >= CROWD {
-                avoided.add(key.0, Instant::now());
-            }
-            offer(turn.open.borrow_mut().as_mut()?)
-        })
-    }
-
-    /// Keeps work with these keys or scripts from being [joined](super::unsequenced::joining) for a while.
-    pub(super) fn avoid(&self, hashes: impl Iterator<Item = u64>) {
-        let (mut core, now) = (self.0.borrow_mut(), Instant::now());
-        hashes.for_each(|hash| core.avoided.add(hash, now));
-    }
-
-    pub(super) fn avoids_any(&self, mut hashes: impl Iterator<Item = u64>, now: Instant) -> bool {
-        hashes.any(|hash| self.0.borrow().avoided.has(hash, now))
-    }
-
     /// Waits until all earlier transactions with one of these keys have ended. It joins all lines at once, so no two
-    /// wait for each other. It may be `open` for guests until it leaves.
-    pub(super) async fn join(&self, keys: Vec<KeyHash>, shards: Vec<ShardId>, open: Option<OpenRound>) -> TurnInLines {
-        let turn = Rc::new(Turn { waiting: Some(Vec::new()).into(), is_in_vain: false.into(), open: open.into() });
-        let place = Rc::new(PlaceInLines { lines: self.clone(), turn, keys, shards, earlier: Cell::default() });
+    /// wait for each other.
+    pub(super) async fn join(&self, (keys, shards): LineKeys) -> TurnInLines {
+        let turn = Rc::new(Turn { waiting: Some(Vec::new()).into(), is_in_vain: false.into() });
+        let place = PlaceInLines { lines: self.clone(), turn, keys, shards };
         let (began, mut is_stuck) = (Instant::now(), false);
         let mut ahead: Vec<Rc<Turn>> = {
             let core = &mut *self.0.borrow_mut();
             place.shards.iter().for_each(|shard| *core.uses.entry(*shard).or_default() += 1);
             let join = |key: &KeyHash| {
-                let (last, _) = core.last.entry(*key).or_insert_with(|| (place.turn.clone(), 1));
-                (!Rc::ptr_eq(last, &place.turn)).then(|| std::mem::replace(last, place.turn.clone()))
+                core.last.insert(*key, place.turn.clone()).filter(|last| !Rc::ptr_eq(last, &place.turn))
             };
             place.keys.iter().filter_map(join).collect()
         };
@@ -135,26 +100,15 @@ struct Turn {
     /// `None` once it is over; until then, who waits for that.
     waiting: RefCell<Option<Vec<Waker>>>,
     is_in_vain: Cell<bool>,
-    open: RefCell<Option<OpenRound>>,
 }
 
 /// A place whose turn has come.
-#[derive(Clone)]
 pub(super) struct TurnInLines {
-    pub(super) place: Rc<PlaceInLines>,
+    pub(super) place: PlaceInLines,
     /// When it began to wait.
     pub(super) began: Instant,
     /// Whether one ahead of it has waited in vain.
     pub(super) is_stuck: bool,
-}
-
-/// What a transaction keeps when it begins again with further guests.
-#[derive(Clone, Copy, Default)]
-pub(super) struct EarlierTries {
-    pub(super) age: Option<u64>,
-    pub(super) busy: Option<ShardId>,
-    /// The time that counts against its limit.
-    pub(super) took_ms: u64,
 }
 
 /// A transaction's place in the lines of its keys, until it is left or dropped.
@@ -163,24 +117,9 @@ pub(super) struct PlaceInLines {
     turn: Rc<Turn>,
     keys: Vec<KeyHash>,
     shards: Vec<ShardId>,
-    pub(super) earlier: Cell<EarlierTries>,
 }
 
 impl PlaceInLines {
-    /// Whether guests have come since [`PlaceInLines::take_guests`].
-    pub(super) fn has_guests(&self) -> bool {
-        self.turn.open.borrow().as_ref().is_some_and(|open| !open.guests.is_empty())
-    }
-
-    pub(super) fn take_guests(&self) -> Vec<RoundGuest> {
-        self.turn.open.borrow_mut().as_mut().map(|open| std::mem::take(&mut open.guests)).unwrap_or_default()
-    }
-
-    /// Whether it has not left.
-    pub(super) fn is_kept(&self) -> bool {
-        self.turn.waiting.borrow().is_some()
-    }
-
     /// Lets those behind it go on, and tells them whether it has waited for its keys in vain.
     pub(super) fn leave(&self, is_in_vain: bool) {
         let Some(waiting) = self.turn.waiting.take() else { return };
@@ -188,7 +127,7 @@ impl PlaceInLines {
         {
             let core = &mut *self.lines.0.borrow_mut();
             for key in &self.keys {
-                if core.last.get(key).is_some_and(|(last, _)| Rc::ptr_eq(last, &self.turn)) {
+                if core.last.get(key).is_some_and(|last| Rc::ptr_eq(last, &self.turn)) {
                     core.last.remove(key);
                 }
             }
@@ -197,7 +136,6 @@ impl PlaceInLines {
             ended.for_each(|shard| *core.uses.entry(shard).or_insert(1) -= 1);
         }
         waiting.into_iter().for_each(Waker::wake);
-        self.turn.open.take().into_iter().for_each(|open| open.pass_on(is_in_vain));
     }
 }
 
@@ -236,7 +174,7 @@ mod tests {
 
     type Waiting<'a> = Pin<Box<dyn Future<Output = TurnInLines> + 'a>>;
 
-    fn look(waiting: &mut Waiting<'_>) -> Option<(Rc<PlaceInLines>, bool)> {
+    fn look(waiting: &mut Waiting<'_>) -> Option<(PlaceInLines, bool)> {
         if let Poll::Ready(turn) = waiting.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
             Some((turn.place, turn.is_stuck))
         } else {
@@ -248,7 +186,7 @@ mod tests {
     fn a_transaction_waits_for_all_earlier_ones_with_its_keys_and_for_no_other() {
         let lines = &CoreLines::default();
         let join = |keys: &[u64]| -> Waiting<'_> {
-            Box::pin(lines.join(keys.iter().copied().map(KeyHash).collect(), vec![ShardId(1)], None))
+            Box::pin(lines.join((keys.iter().copied().map(KeyHash).collect(), vec![ShardId(1)])))
         };
         let [mut first, mut second, mut both, mut other] = [join(&[1]), join(&[2]), join(&[2, 1, 1]), join(&[3])];
         let (first, second) = (look(&mut first).unwrap(), look(&mut second).unwrap());
