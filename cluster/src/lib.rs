@@ -16,7 +16,7 @@
 //! | [`planner`] | what should change: placement by weighted rendezvous, few moves, voters, the dead |
 //! | [`replication`] | the machines of a core: which replication mode gets their inputs |
 //! | [`log`] | one mode: a replicated log per shard, with its primary, promotion, full sync and retries |
-//! | [`era`] | which requests over several shards outlast a failover, if one node numbers them |
+//! | [`generation`] | which requests over several shards outlast a failover, if one node numbers them |
 //! | [`leaderless`] | the other: coordinators, replicas, hints, filling, repair, purging |
 //! | `switch` | when a core is ready for a step of the switch between the modes, and what the log starts from |
 //! | [`health`] | whether the cluster is well, from what all its members report |
@@ -45,8 +45,8 @@
 
 pub mod busy;
 pub mod control;
-pub mod era;
 pub mod founding;
+pub mod generation;
 pub mod hand_over;
 pub mod health;
 pub mod ids;

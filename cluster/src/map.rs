@@ -55,7 +55,7 @@ pub use lineage::MapLineage;
 #[doc(hidden)]
 pub use returns::NodeReturns;
 #[doc(hidden)]
-pub use sequence::{ClusterSequence, EraStage, EraStep, LeftOutShard};
+pub use sequence::{ClusterSequence, GenerationStage, GenerationStep, LeftOutShard};
 pub(crate) use sizes::majority;
 #[cfg(test)]
 pub(crate) use switching::testing as switch_testing;

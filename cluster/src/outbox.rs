@@ -7,7 +7,7 @@ use gridkv_engine::Millis;
 use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_engine::hlc::Version;
 
-use crate::era::{EraReport, SequenceLetter};
+use crate::generation::{GenerationReport, SequenceLetter};
 use crate::hand_over::HandOverReport;
 use crate::ids::{LogPosition, NodeNo};
 
@@ -238,7 +238,7 @@ pub struct Outbox {
     wanted_epoch: u64,
     doubts: Vec<PrimaryDoubt>,
     hand_over: Option<(NodeNo, HandOverReport)>,
-    era: Option<Box<EraReport>>,
+    generation: Option<Box<GenerationReport>>,
     letters: Vec<SequenceLetter>,
 }
 
@@ -306,14 +306,14 @@ impl Outbox {
         self.hand_over.take()
     }
 
-    /// Tells what this core's primaries hold of an era that is ending. A report replaces the one before.
-    pub(crate) fn report_era(&mut self, report: EraReport) {
-        self.era = Some(Box::new(report));
+    /// Tells what this core's primaries hold of a generation that is ending. A report replaces the one before.
+    pub(crate) fn report_generation(&mut self, report: GenerationReport) {
+        self.generation = Some(Box::new(report));
     }
 
-    /// Takes the last report on an era.
-    pub fn take_era_report(&mut self) -> Option<Box<EraReport>> {
-        self.era.take()
+    /// Takes the last report on a generation.
+    pub fn take_generation_report(&mut self) -> Option<Box<GenerationReport>> {
+        self.generation.take()
     }
 
     pub(crate) fn write_letter(&mut self, letter: SequenceLetter) {
@@ -339,7 +339,7 @@ impl Outbox {
             && self.wanted_epoch == 0
             && self.doubts.is_empty()
             && self.hand_over.is_none()
-            && self.era.is_none()
+            && self.generation.is_none()
             && self.letters.is_empty()
     }
 

@@ -353,8 +353,8 @@ pub enum Bug {
     SyncForgetsBatch,
     /// A promotion keeps the parts above the cut.
     PromotionKeepsParts,
-    /// An era ends before the drop of those parts is on a quorum.
-    EraEndsBeforeDrop,
+    /// A generation ends before the drop of those parts is on a quorum.
+    GenerationEndsBeforeDrop,
     /// A core keeps a command that another core has refused.
     OverrunIsSealed,
     /// A shard runs plain writes while the changes of a batch may be undone there.
@@ -369,11 +369,11 @@ pub enum Bug {
     CutIgnoresWatermark,
     /// A cut that lacks reports does not wait for that of the lead.
     CutWithoutLead,
-    /// A loss that is merely possible ends an era without a cut.
+    /// A loss that is merely possible ends a generation without a cut.
     PossibleLossSkipsCut,
     /// A shard that is left out keeps its parts above the cut.
     LeftOutKeepsParts,
-    /// A replica counts its parts in a spread era, too.
+    /// A replica counts its parts in a spread generation, too.
     ReplicaCountsInSpread,
     /// The lead completes a speculative batch although a core has sealed a command that another has refused.
     MissIsNumbered,
@@ -581,7 +581,7 @@ impl Bug {
         Bug::CutSkipsGaps,
         Bug::SyncForgetsBatch,
         Bug::PromotionKeepsParts,
-        Bug::EraEndsBeforeDrop,
+        Bug::GenerationEndsBeforeDrop,
         Bug::OverrunIsSealed,
         Bug::HeldShardIsOpen,
     ];
@@ -590,8 +590,8 @@ impl Bug {
     pub const OF_SEQUENCE_ON_DISK: [Bug; 4] =
         [Bug::CountsBeforeJournal, Bug::StartShowsOpenParts, Bug::SnapshotHasOpenParts, Bug::PossibleLossSkipsCut];
 
-    /// Those of spread eras.
-    pub const OF_SPREAD_ERAS: [Bug; 5] = [
+    /// Those of spread generations.
+    pub const OF_SPREAD_GENERATIONS: [Bug; 5] = [
         Bug::CutIgnoresWatermark,
         Bug::CutWithoutLead,
         Bug::LeftOutKeepsParts,

@@ -19,7 +19,7 @@ use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_engine::store::Store;
 
 use crate::control::CoreReady;
-use crate::era::SequenceLetter;
+use crate::generation::SequenceLetter;
 use crate::health::HealthReport;
 use crate::ids::{NodeNo, Now};
 use crate::leaderless::repair::SweepStats;

@@ -14,11 +14,11 @@ mod samples;
 mod stored_maps;
 
 use gridkv_cluster::control::message::{Body, Envelope, NodePace, ShardDoubt, SwitchReport};
-use gridkv_cluster::era::{EraReport, PartsReport};
+use gridkv_cluster::generation::{GenerationReport, PartsReport};
 use gridkv_cluster::hand_over::{EndingTerm, HandOverOrder, HandOverReport};
 use gridkv_cluster::health::{CopyBehind, HealthReport, NodeFault, ProbedLink, Sighting, StuckLock};
 use gridkv_cluster::ids::{LogPosition, NodeNo};
-use gridkv_cluster::map::{ClusterSequence, EraStage, LeftOutShard, Map, NodeStorage, Stage, Standing};
+use gridkv_cluster::map::{ClusterSequence, GenerationStage, LeftOutShard, Map, NodeStorage, Stage, Standing};
 use gridkv_cluster::register::RegisterMessage;
 use gridkv_engine::cold::ColdPlace;
 use gridkv_engine::hash::ShardId;
@@ -120,7 +120,7 @@ fn each_variant_of_a_message_or_a_map_has_a_sample() {
             .chain(probe_messages())
             .chain([lossy_links()])
             .chain(hand_over_messages())
-            .chain(era_reports()),
+            .chain(generation_reports()),
         Body::Register { message: RegisterMessage::Prepare { .. }, .. },
         Body::Register { message: RegisterMessage::Promise { .. }, .. },
         Body::Register { message: RegisterMessage::Accept { .. }, .. },
@@ -153,7 +153,7 @@ fn each_variant_of_a_message_or_a_map_has_a_sample() {
         Body::HandedOver(_),
         Body::Relieved { .. },
         Body::Answered,
-        Body::EraReport(_),
+        Body::GenerationReport(_),
     );
     let Map { members, placements, .. } = samples::map();
     use {NodeStorage::*, Stage::*, Standing::*};
@@ -178,25 +178,33 @@ fn a_hand_over_has_its_recorded_bytes() {
     });
 }
 
-fn era_reports() -> [Body; 3] {
+fn generation_reports() -> [Body; 3] {
     let (open, ends, shards, blocked, watermark) = (vec![(6, 7)], vec![(8, 9)], vec![4], vec![10], Some(14));
-    let parts = PartsReport { era: 1, epoch: 2, first_shard: 3, shards, blocked, committed: 5, open, ends, watermark };
-    let returned = vec![LeftOutShard { shard: 11, era: 12, cut: 13 }];
-    let reports = [EraReport::Parts(parts), EraReport::Stalled(15), EraReport::Returned(returned)];
-    assert_each_variant!(reports.clone(), EraReport::Parts(_), EraReport::Stalled(_), EraReport::Returned(_));
-    reports.map(|report| Body::EraReport(Box::new(report)))
+    let parts =
+        PartsReport { generation: 1, epoch: 2, first_shard: 3, shards, blocked, committed: 5, open, ends, watermark };
+    let returned = vec![LeftOutShard { shard: 11, generation: 12, cut: 13 }];
+    let reports = [GenerationReport::Parts(parts), GenerationReport::Stalled(15), GenerationReport::Returned(returned)];
+    assert_each_variant!(
+        reports.clone(),
+        GenerationReport::Parts(_),
+        GenerationReport::Stalled(_),
+        GenerationReport::Returned(_)
+    );
+    reports.map(|report| Body::GenerationReport(Box::new(report)))
 }
 
 #[test]
-fn eras_have_their_recorded_bytes() {
-    use EraStage::*;
+fn generations_have_their_recorded_bytes() {
+    use GenerationStage::*;
     // The files have only the additions.
     let base_len = recorded_bytes("maps-6.txt")[0].len();
-    assert_recorded("era-reports-10.txt", &era_reports(), |it, to| to.extend(samples::envelope(it.clone()).encode()));
+    assert_recorded("era-reports-10.txt", &generation_reports(), |it, to| {
+        to.extend(samples::envelope(it.clone()).encode())
+    });
     let stages = [Over, Open, Closed, Cut(3)];
     assert_each_variant!(stages, Over, Open, Closed, Cut(_));
     assert_recorded("eras-10.txt", &stages, |&stage, to| {
-        let sequence = ClusterSequence { is_wanted: true, era: 2, stage };
+        let sequence = ClusterSequence { is_wanted: true, generation: 2, stage };
         let map = Map { sequence, ..samples::map() };
         to.extend(&map.encode()[base_len..]);
     });
@@ -205,8 +213,8 @@ fn eras_have_their_recorded_bytes() {
         assert_eq!(Map::decode(&map.encode()).as_ref(), Ok(&map));
         to.extend(&map.encode()[base_len..]);
     });
-    assert_recorded("spread-eras-10.txt", &[LeftOutShard { shard: 1, era: 4, cut: 5 }], |&left_out, to| {
-        let sequence = ClusterSequence { is_wanted: true, era: 6, stage: Open };
+    assert_recorded("spread-eras-10.txt", &[LeftOutShard { shard: 1, generation: 4, cut: 5 }], |&left_out, to| {
+        let sequence = ClusterSequence { is_wanted: true, generation: 6, stage: Open };
         let map = Map { sequence, left_out: vec![left_out], ..samples::map() };
         to.extend(&map.encode()[base_len..]);
     });

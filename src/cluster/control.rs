@@ -19,7 +19,7 @@ use gridkv_cluster::control::{
     ClusterEvent, Control, ControlOutput, ControlSettings, CoreReady, Disk as Vote, NewCluster, ProposalResult,
     Remembered, Start, SwitchEnd,
 };
-use gridkv_cluster::era::EraReport;
+use gridkv_cluster::generation::GenerationReport;
 use gridkv_cluster::hand_over::{HandOverOrder, HandOverReport};
 use gridkv_cluster::health::{HealthReport, HealthSurvey, NodeFault};
 use gridkv_cluster::ids::{NodeId, NodeNo, Now};
@@ -133,8 +133,8 @@ pub(crate) enum ControlInput {
     Doubts(Vec<PrimaryDoubt>),
     /// How far a core is with the hand-over of that leader.
     HandedOver(NodeNo, HandOverReport),
-    /// What the primaries of a core hold of an era that is ending.
-    Era(Box<EraReport>),
+    /// What the primaries of a core hold of a generation that is ending.
+    Generation(Box<GenerationReport>),
     /// A complete replica of a core is in a full sync.
     Syncing,
     /// A core has done its part of a stage of the switch to the replicated log.
@@ -829,7 +829,7 @@ impl ControlDriver {
                 doubts.into_iter().for_each(|doubt| self.control.on_doubt(now, doubt, &mut self.out));
             }
             ControlInput::HandedOver(leader, report) => self.control.on_handed_over(leader, report, &mut self.out),
-            ControlInput::Era(report) => self.control.on_era_report(*report, &mut self.out),
+            ControlInput::Generation(report) => self.control.on_generation_report(*report, &mut self.out),
             ControlInput::Syncing => self.control.on_syncing(now),
             ControlInput::SwitchReady(ready) => self.control.on_core_ready(now, ready),
             ControlInput::Full => {

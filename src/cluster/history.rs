@@ -130,7 +130,7 @@ impl MapHistory {
             lines.extend(map.member(no).map(|member| MapLine::Sequencer(Ok(member.about.peer))));
         } else if self.sequencer.take_if(|_| !map.keeps_sequence()).is_some() {
             let is_missed = map.sequence.is_wanted && map.present().count() > 1;
-            lines.extend(map.obstacle_to_eras().filter(|_| is_missed).map(|why| MapLine::Sequencer(Err(why))));
+            lines.extend(map.obstacle_to_generations().filter(|_| is_missed).map(|why| MapLine::Sequencer(Err(why))));
         }
         let shards: Vec<usize> = (0..map.placements.len()).filter(|&shard| moves(&map.placements[shard])).collect();
         if self.moving.is_none() && !shards.is_empty() {

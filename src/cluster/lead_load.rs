@@ -1,4 +1,4 @@
-//! Whether the lead of a spread era is the limit of ordered pipelines. Pure.
+//! Whether the lead of a spread generation is the limit of ordered pipelines. Pure.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ const LEAST_BATCHES: u64 = 100;
 pub(crate) struct LeadTotals {
     pub(crate) now: Duration,
     pub(crate) busy_time: Duration,
-    /// It falls when an era ends.
+    /// It falls when a generation ends.
     pub(crate) batches: u64,
 }
 

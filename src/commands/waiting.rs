@@ -247,7 +247,7 @@ async fn pass_own_barriers(core: &CoreRc, (syncs, writes): AwaitedWrites<'_>, co
     // The core of a shard does not know who has written there through a sequencer.
     let is_sequenced = |log: &LogShards, shard| {
         let map = &log.view().map;
-        writes.map_or(map.sequence.era > 0, |writes| writes.lacks_barrier(shard, (copies, syncs, map.epoch)))
+        writes.map_or(map.sequence.generation > 0, |writes| writes.lacks_barrier(shard, (copies, syncs, map.epoch)))
     };
     let needs = |log: &LogShards, it| log.needs_barrier(it, syncs, copies) || is_open(log, it) || is_sequenced(log, it);
     let written: Vec<ShardId> = match core.replicated_log() {

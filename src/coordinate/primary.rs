@@ -8,7 +8,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
-use gridkv_cluster::era::{PieceRefusal, PieceReplies};
+use gridkv_cluster::generation::{PieceRefusal, PieceReplies};
 use gridkv_engine::command::Route;
 use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_net::request::MOST_DIRECT_BYTES;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering, fence};
 use std::time::Duration;
 
-use gridkv_cluster::era::SequenceLetter;
+use gridkv_cluster::generation::SequenceLetter;
 use gridkv_net::frame::Batch;
 use gridkv_net::peer::HandOver;
 use gridkv_net::signal::Signal;

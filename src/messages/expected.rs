@@ -83,7 +83,7 @@ impl ExpectedTickets {
 mod tests {
     use super::*;
 
-    /// An era that ends leaves tickets unused, also right after the restart of a node.
+    /// A generation that ends leaves tickets unused, also right after the restart of a node.
     #[test]
     fn an_unused_ticket_is_no_loss_if_all_links_were_whole_again_before_its_work() {
         let mut tickets = ExpectedTickets::default();

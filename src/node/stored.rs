@@ -1,14 +1,14 @@
 //! The keys in the files of a cluster's nodes, with whole transactions; for `gridkv-node import`.
 //!
 //! A first pass over all files finds the newest copy of each shard, and where it ends: by
-//! [the ledger](gridkv_cluster::spanning::cut), and by [the batches](gridkv_cluster::era::stored) of a sequencer.
-//! A second reads the chosen shards of one node at a time, and runs the shares that are still open.
+//! [the ledger](gridkv_cluster::spanning::cut), and by [the batches](gridkv_cluster::generation::stored) of a
+//! sequencer. A second reads the chosen shards of one node at a time, and runs the shares that are still open.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::Path;
 
-use gridkv_cluster::era::stored::{PartTrail, StoredPlace, ends_of_whole_batches};
+use gridkv_cluster::generation::stored::{PartTrail, StoredPlace, ends_of_whole_batches};
 use gridkv_cluster::ids::LogPosition;
 use gridkv_cluster::log::LogRecovery;
 use gridkv_cluster::spanning::cut::{LedgerTrail, OpenShare, WINDOW_MS, settle};

@@ -29,7 +29,7 @@ mod round_trips;
 mod scans;
 mod sequence;
 mod shutdown;
-mod spread_eras;
+mod spread_generations;
 mod status;
 mod transports;
 mod write_sizes;

@@ -1,6 +1,6 @@
 //! Pipelines are ordered under every setting but `pipeline_order = off`.
 //!
-//! Not here: runs, and what a failover leaves of a pipeline (`sequence`, `spread_eras`).
+//! Not here: runs, and what a failover leaves of a pipeline (`sequence`, `spread_generations`).
 
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;

@@ -11,7 +11,7 @@ use crate::support::{Cluster, Member, Node, RaiseOnDrop, SPREAD, Seeds, free_por
 
 const ONE_CORE: [usize; 3] = [1; 3];
 const UNEQUAL_CORES: [usize; 3] = [3, 2, 4];
-/// More nodes than copies, so that their eras are spread.
+/// More nodes than copies, so that their generations are spread.
 const FIVE_NODES: [usize; 5] = [1, 2, 1, 3, 1];
 
 /// Switches a cluster to the sequence. Returns the index of the sequencer, once all nodes know it.

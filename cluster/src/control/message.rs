@@ -17,8 +17,8 @@ use rkyv::rancor::Error as Failure;
 use rkyv::util::AlignedVec;
 use rkyv::{Archive, Deserialize, Serialize};
 
-use crate::era::EraReport;
 use crate::founding::FoundingHello;
+use crate::generation::GenerationReport;
 use crate::hand_over::{HandOverOrder, HandOverReport};
 use crate::health::{HealthReport, Sighting};
 use crate::ids::{LogPosition, NodeId, NodeNo};
@@ -131,8 +131,8 @@ pub enum Body {
     Relieved { boot: u64 },
     /// The answer of a node in memory, once its clients have no request under way.
     Answered,
-    /// To the primary of the first shard: what the primaries of a core hold of an era that is ending.
-    EraReport(Box<EraReport>),
+    /// To the primary of the first shard: what the primaries of a core hold of a generation that is ending.
+    GenerationReport(Box<GenerationReport>),
 }
 
 /// What the round trip of a probe does not show about the node that answers it.

@@ -36,7 +36,7 @@
 //! | `status`, `leading`, `joiners` | what a member reports; who leads and plans; who is silent in a move |
 //! | `failover` | which voter hears of a silent primary, and which replica takes over |
 //! | `hand_over` | when a planned change of primaries is proposed |
-//! | `sequence_choice`, `eras` | whether a cluster gets the sequence; when an era gets its cut, and when it ends |
+//! | `sequence_choice`, `generations` | whether a cluster gets the sequence; when a generation gets its cut, and when it ends |
 //! | `stopping` | when a stopping node may end |
 //! | `events`, [`watch`] | what the driver is told |
 //!
@@ -49,10 +49,10 @@ mod calls;
 mod clock_rounds;
 pub mod clocks;
 mod contact;
-mod eras;
 mod events;
 mod failover;
 mod forks;
+mod generations;
 mod hand_over;
 mod joiners;
 mod joining;
@@ -85,8 +85,8 @@ use gridkv_engine::Millis;
 use gridkv_engine::hash::ShardId;
 
 use crate::busy::BusyNotice;
-use crate::era::EraReport;
 use crate::founding::DoubtfulSeeds;
+use crate::generation::GenerationReport;
 use crate::hand_over::HandOverReport;
 use crate::health::{HealthReport, Hindrance, NetworkFindings, NodeFault, Sighting};
 use crate::ids::{NodeId, NodeNo, Now};
@@ -101,11 +101,11 @@ use admission::{Admission, JoinAnswer};
 use busy::BusyMembers;
 use clock_rounds::ClockRounds;
 use contact::Contact;
-use eras::EraReports;
 use events::ClusterWarnings;
 pub use events::{ClusterEvent, ControlOutput, Disk};
 use failover::{DoubtSender, FailoverJudge};
 use forks::MapForks;
+use generations::GenerationReports;
 use joining::{JoinRound, Joining};
 pub use leading::STILL_MS;
 use leading::{Leading, PlannedProposal};
@@ -145,7 +145,7 @@ pub struct Control {
     leading: Leading,
     doubts: DoubtSender,
     failover: FailoverJudge,
-    era_reports: EraReports,
+    generation_reports: GenerationReports,
     departure: Departure,
     surveys: Surveys,
     survey_answers: SurveyAnswers,
@@ -193,7 +193,7 @@ impl Control {
             leading: Leading::new(settings.planner),
             doubts: DoubtSender::default(),
             failover: FailoverJudge::default(),
-            era_reports: EraReports::default(),
+            generation_reports: GenerationReports::default(),
             departure: Departure::default(),
             surveys: Surveys::default(),
             survey_answers: SurveyAnswers::default(),
@@ -216,7 +216,8 @@ impl Control {
         self
     }
 
-    /// Lets this node make its cluster's first choice about [the sequence](crate::era). `None` means on, if that suits.
+    /// Lets this node make its cluster's first choice about [the sequence](crate::generation). `None` means on, if that
+    /// suits.
     #[must_use]
     pub fn with_sequence(mut self, setting: Option<bool>) -> Control {
         self.versions.sequence = Some(sequence_choice::SequenceChoice::new(setting));
@@ -554,11 +555,11 @@ impl Control {
                 self.life.map().inspect(|map| self.leading.hand_over.on_report(now.mono, map, sender.no, &report));
                 self.hand_over(now, out);
             }
-            Body::EraReport(report) => {
+            Body::GenerationReport(report) => {
                 if let Some(step) =
-                    self.era_reports.on_report((now.mono, &self.life), (sender.no, *report), self.planted)
+                    self.generation_reports.on_report((now.mono, &self.life), (sender.no, *report), self.planted)
                 {
-                    self.ask(now, step, ProposalWaiter::Era, out);
+                    self.ask(now, step, ProposalWaiter::Generation, out);
                 }
             }
             Body::Relieved { boot } => self.departure.on_relieved(&self.life, (sender.peer, boot), out),
@@ -639,9 +640,9 @@ impl Control {
         }
     }
 
-    /// Call this when a core reports on an era that is ending.
-    pub fn on_era_report(&self, report: EraReport, out: &mut ControlOutput) {
-        eras::send_report(&self.life, report, out);
+    /// Call this when a core reports on a generation that is ending.
+    pub fn on_generation_report(&self, report: GenerationReport, out: &mut ControlOutput) {
+        generations::send_report(&self.life, report, out);
     }
 
     /// Call this a few times a second while a replica that is complete in the map is in a full sync of its log.
@@ -953,7 +954,7 @@ impl Control {
             ProposalWaiter::Reading
             | ProposalWaiter::Voters
             | ProposalWaiter::Fork
-            | ProposalWaiter::Era
+            | ProposalWaiter::Generation
             | ProposalWaiter::Nobody => {}
         }
         self.leading.plan_soon(now);

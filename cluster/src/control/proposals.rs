@@ -15,7 +15,7 @@ use super::events::{ControlOutput, Disk};
 use super::life::OwnLife;
 use super::message::{Body, Sender};
 use crate::ids::{NodeId, NodeNo, Now};
-use crate::map::{EraStage, Map, MapChange, MapRefusal, TAKEOVER_EPOCHS};
+use crate::map::{GenerationStage, Map, MapChange, MapRefusal, TAKEOVER_EPOCHS};
 use crate::planted::{Bug, Planted};
 use crate::register::{
     self, Acceptor, AcceptorState, ProposalOutcome, Proposer, ProposerOutput, RegisterHead, RegisterMessage, Rules,
@@ -74,9 +74,9 @@ impl Rules for MapRules {
         }
         if self.planted.has(Bug::PossibleLossSkipsCut)
             && next.has_lost_since(&map)
-            && next.sequence.stage == EraStage::Closed
+            && next.sequence.stage == GenerationStage::Closed
         {
-            next.sequence.stage = EraStage::Over;
+            next.sequence.stage = GenerationStage::Over;
         }
         Ok(next.encode())
     }
@@ -114,8 +114,8 @@ pub(super) enum ProposalWaiter {
     Leaver(SocketAddr),
     /// This node, which has met a map of another branch.
     Fork,
-    /// The shards that wait for the end of an era.
-    Era,
+    /// The shards that wait for the end of a generation.
+    Generation,
     /// The planner, or nobody.
     Nobody,
 }
@@ -250,7 +250,7 @@ impl Proposals {
             return None;
         }
         let PendingChange { change, waiter, until } = self.waiting.pop_front()?;
-        let is_urgent = matches!(waiter, ProposalWaiter::Failover(_) | ProposalWaiter::Era);
+        let is_urgent = matches!(waiter, ProposalWaiter::Failover(_) | ProposalWaiter::Generation);
         let is_pointless = self.has_yielded && waiter != ProposalWaiter::Fork;
         (self.proposing, self.until) = (Some(waiter), until);
         if until < now.mono || is_pointless {

@@ -1,7 +1,7 @@
-//! Makes the first choice about [the sequence](crate::era), in a cluster where nobody has made one.
+//! Makes the first choice about [the sequence](crate::generation), in a cluster where nobody has made one.
 //!
-//! A founder chooses, unless its quorums or its replication mode allow no era. Such a cluster stays without a choice,
-//! and so does one that was upgraded without the sequence. In such a cluster
+//! A founder chooses, unless its quorums or its replication mode allow no generation. Such a cluster stays without a
+//! choice, and so does one that was upgraded without the sequence. In such a cluster
 //!
 //! - a member whose setting is `off` says so at once;
 //! - otherwise the leader turns the sequence on, when the cluster suits it and all members have been there for a while.
@@ -62,7 +62,7 @@ impl SequenceChoice {
         }
         let could_refuse =
             |no| alive.contains(&no) && (map.version >= HIGHEST_VERSION || self.able_to_refuse.contains(&no));
-        let suits = map.obstacle_to_eras().is_none() && map.present().all(|member| could_refuse(member.no));
+        let suits = map.obstacle_to_generations().is_none() && map.present().all(|member| could_refuse(member.no));
         self.suits_since = suits.then(|| suited_since.unwrap_or(now));
         (is_leader && now >= self.suits_since? + VETO_MS).then_some(MapChange::FirstSequence(true))
     }

@@ -37,7 +37,7 @@ pub enum NodeFault {
     Stopping,
     /// It cannot use the files of its secret or certificate. It runs on, but could not start again.
     CannotStart,
-    /// It is the sequencer of a spread era, and its lead has no CPU time left.
+    /// It is the sequencer of a spread generation, and its lead has no CPU time left.
     SequencerAtLimit,
 }
 

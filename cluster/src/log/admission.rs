@@ -3,9 +3,9 @@
 //! In between, the request runs on the cores of its pieces (`shards/batches`). It counts as the last write of its
 //! origin meanwhile: a repetition is dropped, and a later plain write waits. So the ids in a log still rise.
 //!
-//! If the era ends first, the record says that nothing was done. That is true even if other cores have written their
-//! parts: the batch lacks this one, so it lies behind the cut. A loss may end an era without a cut, so the record
-//! waits while the era is closed.
+//! If the generation ends first, the record says that nothing was done. That is true even if other cores have written
+//! their parts: the batch lacks this one, so it lies behind the cut. A loss may end a generation without a cut, so the
+//! record waits while the generation is closed.
 
 use super::api::{KEPT_REPLY, RequestKind, RequestRunner};
 use super::context::ShardContext;
@@ -17,10 +17,10 @@ use super::record::{LogRecord, RecordKind};
 use super::request_table::RequestTable;
 use super::waiters::WaiterAnswer;
 use super::wire::{Forward, ReplyKind};
-use crate::era::pieces::{SequencedRequest, SequencedWay, are_pieces, pieces_of, write_refusal};
-use crate::era::{PartTag, PieceRefusal};
+use crate::generation::pieces::{SequencedRequest, SequencedWay, are_pieces, pieces_of, write_refusal};
+use crate::generation::{PartTag, PieceRefusal};
 use crate::ids::{LogPosition, NodeNo};
-use crate::map::EraStage;
+use crate::map::GenerationStage;
 
 impl Primary {
     /// Takes a new write that is sequenced, or that comes while such requests wait. `last` is the last id of its origin
@@ -40,17 +40,17 @@ impl Primary {
         } else if earlier >= Some(request.id) || request.after > earlier.unwrap_or(last) {
             return Some(ServedRequest::Taken);
         }
-        let (era, is_open) = (cx.view.map.sequence.era, cx.core.watermark.is_open());
+        let (generation, is_open) = (cx.view.map.sequence.generation, cx.core.watermark.is_open());
         if request.kind != RequestKind::Sequenced
             || self.is_closed
             || self.has_outlived_admissions(cx)
-            || !is_open && cx.now.mono < cx.core.batch.awaits_era_until
+            || !is_open && cx.now.mono < cx.core.batch.awaits_generation_until
             || cx.core.links.find(origin, cx.shard).is_some_and(|link| cx.core.links[link].is_flooded())
         {
             return Some(ServedRequest::Later);
         }
         let (id, demand, bytes) = (request.id, demand_here(cx, copy, request), request.bytes.len());
-        let admitted = AdmittedRequest { origin, id, demand, era, bytes };
+        let admitted = AdmittedRequest { origin, id, demand, generation, bytes };
         if !is_open
             || cx.view.map.left_out(cx.shard).is_some()
             || !are_pieces(request.bytes, cx.view.map.placements.len())
@@ -81,7 +81,8 @@ impl Primary {
     }
 
     fn has_outlived_admissions(&self, cx: &ShardContext<'_>) -> bool {
-        let is_over = |it: &AdmittedRequest| it.era != cx.view.map.sequence.era || !cx.core.watermark.is_open();
+        let is_over =
+            |it: &AdmittedRequest| it.generation != cx.view.map.sequence.generation || !cx.core.watermark.is_open();
         self.admitted.front().is_some_and(is_over)
     }
 
@@ -93,7 +94,7 @@ impl Primary {
         }
     }
 
-    /// Refuses the requests whose era has ended.
+    /// Refuses the requests whose generation has ended.
     #[cold]
     pub(super) fn refuse_outlived(
         &mut self,
@@ -102,7 +103,7 @@ impl Primary {
         table: &mut RequestTable,
     ) {
         let may_record = self.is_serving(copy) && !self.is_closed && !cx.core.batch.held.has(cx.shard);
-        let is_cut = cx.view.map.sequence.stage != EraStage::Closed;
+        let is_cut = cx.view.map.sequence.stage != GenerationStage::Closed;
         while may_record && is_cut && self.has_outlived_admissions(cx) {
             let request = self.admitted.pop_front().expect("seen just now");
             let served = self.refuse(cx, copy, &request, PieceRefusal::Contended);
@@ -159,23 +160,23 @@ mod tests {
     use gridkv_engine::hash::ShardId;
 
     use super::*;
-    use crate::era::pieces::push_piece;
+    use crate::generation::pieces::push_piece;
     use crate::log::LogRequest;
     use crate::log::testing::TrioWorld;
     use crate::map::{ClusterSequence, Map};
     use crate::outbox::Outbox;
     use crate::quorum::Level;
 
-    fn next_map(world: &TrioWorld, stage: EraStage) -> Map {
+    fn next_map(world: &TrioWorld, stage: GenerationStage) -> Map {
         let map = &*world.nodes[0].0.view().map;
         Map { epoch: map.epoch + 1, sequence: ClusterSequence { stage, ..map.sequence }, ..map.clone() }
     }
 
-    /// The first node has admitted a request of the second, and its era has closed before a verdict.
+    /// The first node has admitted a request of the second, and its generation has closed before a verdict.
     fn closed_world() -> TrioWorld {
         let mut world = TrioWorld::new([0; 3], EvictionPolicy::NoEviction);
-        let mut open = next_map(&world, EraStage::Open);
-        (open.sequence.is_wanted, open.sequence.era) = (true, open.epoch);
+        let mut open = next_map(&world, GenerationStage::Open);
+        (open.sequence.is_wanted, open.sequence.generation) = (true, open.epoch);
         for placement in &mut open.placements {
             (placement.primary, placement.epoch, placement.primary_epoch) = (NodeNo(1), open.epoch, open.epoch);
         }
@@ -187,7 +188,7 @@ mod tests {
         let (hash, kind, level) = (store.locate(b"key"), RequestKind::Sequenced, Level::Quorum);
         log.begin(world.now, LogRequest { token: 0, hash, kind, level, bytes: &[&bytes] });
         world.run(10, 0);
-        world.adopt(next_map(&world, EraStage::Closed));
+        world.adopt(next_map(&world, GenerationStage::Closed));
         world.run(10, 0);
         world
     }
@@ -196,20 +197,21 @@ mod tests {
     fn an_admitted_request_is_refused_only_after_the_cut() {
         let mut world = closed_world();
         assert_eq!(world.runner.last, None);
-        world.adopt(next_map(&world, EraStage::Cut(0)));
+        world.adopt(next_map(&world, GenerationStage::Cut(0)));
         world.run(10, 0);
         assert!(matches!(world.runner.last, Some(Ok(_))), "{:?}", world.runner.last);
     }
 
     #[test]
-    fn each_node_stops_waiting_for_the_next_era_after_half_of_the_timeout() {
+    fn each_node_stops_waiting_for_the_next_generation_after_half_of_the_timeout() {
         let mut world = closed_world();
-        let overdue = |world: &TrioWorld| Vec::from_iter(world.nodes.iter().map(|(log, _)| log.is_era_overdue()));
+        let overdue =
+            |world: &TrioWorld| Vec::from_iter(world.nodes.iter().map(|(log, _)| log.is_generation_overdue()));
         assert_eq!(overdue(&world), [false; 3]);
         world.run(5000, 0);
         assert_eq!(overdue(&world), [true; 3]);
-        let mut open = next_map(&world, EraStage::Open);
-        open.sequence.era = open.epoch;
+        let mut open = next_map(&world, GenerationStage::Open);
+        open.sequence.generation = open.epoch;
         world.adopt(open);
         assert_eq!(overdue(&world), [false; 3]);
     }
@@ -217,7 +219,7 @@ mod tests {
     #[test]
     fn after_a_loss_an_admitted_request_is_not_refused_even_to_a_node_with_an_old_map() {
         let mut world = closed_world();
-        let mut lost = next_map(&world, EraStage::Over);
+        let mut lost = next_map(&world, GenerationStage::Over);
         lost.placements[0].losses += 1;
         let (log, store) = &mut world.nodes[0];
         log.on_map(world.now, store, lost.into(), NodeNo(1), &mut Outbox::new());

@@ -9,7 +9,7 @@ use gridkv_engine::store::Store;
 
 use super::feed::ShardRecords;
 use super::used_shards::UsedShards;
-use crate::era::{LentChanges, LentEnd, LentRound, LoanRemarks, PieceEnd, PieceRefusal};
+use crate::generation::{LentChanges, LentEnd, LentRound, LoanRemarks, PieceEnd, PieceRefusal};
 use crate::ids::{LogPosition, NodeNo};
 use crate::outbox::Failure;
 use crate::quorum::Level;
@@ -34,8 +34,8 @@ pub enum RequestKind {
     Barrier = 5,
     /// A barrier that each replica confirms only when its disk has it.
     Sync = 6,
-    /// A conditional write that consists of [pieces](crate::era::push_piece), which may use all shards. It is refused
-    /// unless its primary is the sequencer.
+    /// A conditional write that consists of [pieces](crate::generation::push_piece), which may use all shards. It is
+    /// refused unless its primary is the sequencer.
     Sequenced = 7,
 }
 
@@ -222,7 +222,7 @@ pub trait RequestRunner {
         unreachable!("no piece needs loans")
     }
 
-    /// This core lends a key. The request is the [check](crate::era::KeyWish::check), and may be empty.
+    /// This core lends a key. The request is the [check](crate::generation::KeyWish::check), and may be empty.
     fn look_at_loan(&mut self, _run: RequestRun<'_>, _key: &[u8]) -> LoanRemarks {
         LoanRemarks::default()
     }
@@ -344,7 +344,8 @@ pub struct LogLimits {
     pub lease_ms: Millis,
     /// For how long a primary grants no lease after a late receipt, or after a write that was answered early.
     pub lease_pause_ms: Millis,
-    /// For how long, at least, the lead of a spread era lets its cores agree first, after a batch that needed that.
+    /// For how long, at least, the lead of a spread generation lets its cores agree first, after a batch that needed
+    /// that.
     pub caution_ms: Millis,
     /// When the process has begun, which may have had a predecessor.
     pub started_at: Millis,
@@ -400,7 +401,7 @@ pub struct ReplicationStats {
     pub open_batches: u64,
     /// Batches whose cores it has let write their parts before they agree.
     pub speculative_batches: u64,
-    /// Those for which it has had to close an era.
+    /// Those for which it has had to close a generation.
     pub missed_batches: u64,
     /// Terms that this core has begun as a primary.
     pub promotions: u64,
@@ -504,7 +505,7 @@ pub struct CopyState {
     pub is_serving: bool,
     /// Whether an earlier life has left it, and it has not caught up. `commit` is then only the last record it shows.
     pub is_returning: bool,
-    /// The era and the number of the last batch of which it has committed a part.
+    /// The generation and the number of the last batch of which it has committed a part.
     pub last_batch: (u64, u64),
 }
 

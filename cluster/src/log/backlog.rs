@@ -23,7 +23,7 @@ use gridkv_engine::record::prefetch_to_write;
 
 use super::origins::OriginTable;
 use super::record::{LogRecord, RecordKind};
-use crate::era::PartTag;
+use crate::generation::PartTag;
 use crate::ids::{LogPosition, NodeNo};
 
 /// Bytes of one shard's records that a replica takes at most. Primaries stay far below.
@@ -51,7 +51,7 @@ struct LongChanges {
     sum: usize,
 }
 
-/// A [part](crate::era) of a batch that is not committed.
+/// A [part](crate::generation) of a batch that is not committed.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct UncommittedPart {
     pub(super) index: u64,

@@ -9,7 +9,7 @@ use gridkv_engine::store::Store;
 use super::api::{CheckProgress, DiskShortage, ReadName, RequestError, RequestRun, RequestRunner};
 use super::hot::refresh::RefreshQuestion;
 use super::used_shards::UsedShards;
-use crate::era::{LoanRemarks, PieceEnd};
+use crate::generation::{LoanRemarks, PieceEnd};
 use crate::ids::NodeNo;
 use crate::spanning::step::TxnStep;
 

@@ -20,7 +20,7 @@ use super::stream::{IncomingStream, OutgoingStream, SentRecord};
 use super::untold_reads::UntoldReads;
 use super::wire::{BatchHead, Forward, LogSection, StreamPlace, StreamedRecord, unpack_shards};
 use crate::busy::NOTICE_MS;
-use crate::era::BatchNumber;
+use crate::generation::BatchNumber;
 use crate::ids::NodeNo;
 use crate::map::Member;
 use crate::outbox::{Class, Outbox};

@@ -12,7 +12,7 @@ use gridkv_engine::Millis;
 
 use super::used_shards::UsedShards;
 use super::wire::Demand;
-use crate::era::pieces::SequencedRequest;
+use crate::generation::pieces::SequencedRequest;
 use crate::ids::NodeNo;
 
 #[derive(Clone, Debug, Default)]
@@ -24,8 +24,8 @@ pub(super) struct OpenBatch {
     pub(super) admitted_bytes: usize,
     /// The shards whose requests wait until those are fewer.
     pub(super) waiting: UsedShards,
-    /// Until when requests wait for the next era.
-    pub(super) awaits_era_until: Millis,
+    /// Until when requests wait for the next generation.
+    pub(super) awaits_generation_until: Millis,
 }
 
 /// A request that waits for the verdict on its batch.
@@ -34,7 +34,7 @@ pub(super) struct AdmittedRequest {
     pub(super) origin: NodeNo,
     pub(super) id: u64,
     pub(super) demand: Demand,
-    pub(super) era: u64,
+    pub(super) generation: u64,
     pub(super) bytes: usize,
 }
 

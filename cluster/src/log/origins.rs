@@ -13,7 +13,7 @@ use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::record::MAX_ID;
-use crate::era::BatchNumber;
+use crate::generation::BatchNumber;
 use crate::ids::NodeNo;
 use crate::map::{Candidate, Map};
 use crate::planted::{Bug, Planted};

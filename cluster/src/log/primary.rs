@@ -31,9 +31,9 @@ use super::stream::SentRecord;
 use super::waiters::{WaiterAnswer, WaitingReplies, WaitingReply};
 use super::wire::{Demand, Forward, LogSection, LogStanding, ReplyKind};
 use super::{steps, stuck};
-use crate::era::PartTag;
+use crate::generation::PartTag;
 use crate::ids::NodeNo;
-use crate::map::{EraStage, majority};
+use crate::map::{GenerationStage, majority};
 use crate::planted::Bug;
 
 /// On small values, no request of up to so many bytes is much work. So it need not be read to find that out.
@@ -84,7 +84,8 @@ impl Primary {
             copy.skip(cx.term);
             copy.note_state(cx.store, cx.core, cx.shard);
         }
-        let is_cut = matches!(cx.view.map.sequence.stage, EraStage::Cut(_)) || cx.view.map.left_out(cx.shard).is_some();
+        let is_cut =
+            matches!(cx.view.map.sequence.stage, GenerationStage::Cut(_)) || cx.view.map.left_out(cx.shard).is_some();
         let is_above = |batch| is_cut && !cx.core.watermark.covers(cx.shard, batch);
         // No copy has committed a part above the cut, nor anything behind it.
         if let Some(first) = copy.log.open_parts().iter().find(|part| is_above(part.tag.batch))
@@ -531,7 +532,7 @@ fn waiting(
 }
 
 /// What a write waits for here. A primary that is cut off may have been replaced, so it answers nothing early.
-/// Neither does one with an open part of a spread era: a miss would drop the write although nothing has failed.
+/// Neither does one with an open part of a spread generation: a miss would drop the write although nothing has failed.
 #[inline]
 pub(super) fn demand_here(cx: &ShardContext<'_>, copy: &ShardCopy, request: &Forward<'_>) -> Demand {
     let need = majority(cx.copies);

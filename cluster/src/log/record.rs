@@ -10,7 +10,7 @@
 //! `changes` are [journal records](gridkv_engine::journal), so a file can hold them as they are, and new kinds of them
 //! need nothing here. A record names neither its shard nor its position: its log does. Nor does it name a core.
 
-use crate::era::PartTag;
+use crate::generation::PartTag;
 use crate::ids::NodeNo;
 
 /// Bytes before the note.
@@ -34,7 +34,7 @@ pub(super) enum RecordKind {
     Check = 5,
     /// A request without changes, which a replica confirms only after a sync of its disk.
     Sync = 6,
-    /// A [part](crate::era) of a batch. The note is its tag, and then the reply if it is a request.
+    /// A [part](crate::generation) of a batch. The note is its tag, and then the reply if it is a request.
     Part = 7,
     /// The same, with a reply that is too long to keep.
     LongPart = 8,
@@ -170,7 +170,7 @@ mod tests {
             Part,
             LongPart
         );
-        let tag = PartTag { batch: crate::era::BatchNumber { era: 2, number: 3 }, weight: 4 };
+        let tag = PartTag { batch: crate::generation::BatchNumber { generation: 2, number: 3 }, weight: 4 };
         assert_recorded("log-records-10.txt", &parts, |kind, to| {
             LogRecord::own(*kind, 1, &tag.to_bytes(), b"c").write(to);
             assert_eq!(LogRecord::read(to).and_then(|(record, _)| record.tag()), Some(tag));

@@ -23,7 +23,7 @@ use super::sync::FullSync;
 use super::wire::unpack_origins;
 use super::withheld::WithheldChanges;
 use super::worth::{CopyWorth, ReturnedCopy};
-use crate::era::stored::NotedParts;
+use crate::generation::stored::NotedParts;
 use crate::ids::{LogPosition, NodeNo};
 use crate::planted::{Bug, Planted};
 

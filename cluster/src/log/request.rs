@@ -36,10 +36,10 @@ use super::primary::{Primary, ServedRequest};
 use super::read_chain::ChainLink;
 use super::steps::{is_held_up_by_bulk, may_miss_share, meets_lock, walk_waits};
 use super::wire::{Demand, Forward, LogSection, ReplyKind};
-use crate::era::PieceRefusal;
-use crate::era::pieces::{pieces_of, write_refusal};
+use crate::generation::PieceRefusal;
+use crate::generation::pieces::{pieces_of, write_refusal};
 use crate::ids::LogPosition;
-use crate::map::{EraStage, majority};
+use crate::map::{GenerationStage, majority};
 use crate::outbox::Failure;
 use crate::planted::Bug;
 use crate::quorum::Level;
@@ -623,7 +623,7 @@ impl OwnRequest {
         if self.stuck_in.is_some_and(|term| term.get() != cx.term) && !self.is_owed && self.may_take_long(runner) {
             return self.progress = RequestProgress::Ended(Err(self.error(Failure::TimedOut { shard: cx.shard.0 })));
         }
-        if self.may_have_parts() && cx.view.map.sequence.stage == EraStage::Closed {
+        if self.may_have_parts() && cx.view.map.sequence.stage == GenerationStage::Closed {
             // Only a cut makes sure that a request without a record has left no parts.
             return;
         }

@@ -288,7 +288,7 @@ mod tests {
     use crate::ids::NodeNo;
     use crate::log::LogRequest;
     use crate::log::testing::TrioWorld;
-    use crate::map::{EraStage, Map};
+    use crate::map::{GenerationStage, Map};
     use crate::outbox::Outbox;
 
     /// A world in which the first node has begun a write of so many bytes, whose primary is the second.
@@ -333,13 +333,13 @@ mod tests {
         let mut world = forwarding_kind(RequestKind::Sequenced, 0, 10_000);
         world.run(2, 0);
         change_map(&mut world, |map| {
-            map.sequence.stage = EraStage::Closed;
+            map.sequence.stage = GenerationStage::Closed;
             for placement in map.placements.iter_mut().filter(|it| it.primary.0 == 2) {
                 (placement.primary, placement.epoch, placement.primary_epoch) = (NodeNo(3), map.epoch, map.epoch);
             }
         });
         assert_eq!(world.nodes[0].0.stats().retried, 0);
-        change_map(&mut world, |map| map.sequence.stage = EraStage::Cut(0));
+        change_map(&mut world, |map| map.sequence.stage = GenerationStage::Cut(0));
         assert_eq!(world.nodes[0].0.stats().retried, 1);
     }
 

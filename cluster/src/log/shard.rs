@@ -29,7 +29,7 @@ use super::request_table::{LISTS, RequestTable};
 use super::requests::OwnRequests;
 use super::sync::WantedPage;
 use super::wire::{LogSection, unpack_versions};
-use crate::era::PartTag;
+use crate::generation::PartTag;
 use crate::ids::{LogPosition, NodeNo};
 use crate::map::{Stage, majority};
 use crate::outbox::{DoubtReason, PrimaryDoubt};
@@ -141,7 +141,7 @@ impl LoggedShard {
             is_whole: self.copy.is_whole(),
             is_serving,
             is_returning: self.copy.returned.is_some(),
-            last_batch: (log.origins.last_batch.era, log.origins.last_batch.number),
+            last_batch: (log.origins.last_batch.generation, log.origins.last_batch.number),
         }
     }
 
@@ -166,7 +166,7 @@ impl LoggedShard {
         }
     }
 
-    /// Some shard has counted a loss, which may end an era without a cut.
+    /// Some shard has counted a loss, which may end a generation without a cut.
     pub(super) fn on_loss_in_cluster(&mut self, table: &mut RequestTable) {
         table.for_each(self.id, |request| request.on_loss());
         if let LogRole::Primary(primary) = &mut self.role {

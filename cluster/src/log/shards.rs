@@ -99,7 +99,7 @@ pub struct LogShards {
     peer_awaits: PeerAwaits,
     closing: ClosingPrimaries,
     sequence: SequenceBooks,
-    era_reporter: era_reports::EraReporter,
+    generation_reporter: generation_reports::GenerationReporter,
     batches: BatchBooks,
 }
 
@@ -116,8 +116,8 @@ macro_rules! lend {
 
 mod batches;
 mod copy_reads;
-mod era_reports;
 mod flushing;
+mod generation_reports;
 mod hand_over;
 #[cfg(test)]
 mod lease_tests;
@@ -193,7 +193,7 @@ impl LogShards {
             peer_awaits: PeerAwaits::default(),
             closing: ClosingPrimaries::default(),
             sequence: SequenceBooks::default(),
-            era_reporter: Default::default(),
+            generation_reporter: Default::default(),
             batches: BatchBooks::default(),
         }
     }
@@ -335,8 +335,9 @@ impl LogShards {
         if !self.view.owned.clone().all(is_alone) {
             self.set_solo(store, false);
         }
-        let is_other_era = |old: ClusterSequence| (old.era, old.stage) != (map.sequence.era, map.sequence.stage);
-        let resets_batches = is_other_era(self.core.watermark.sequence) || self.view.me != me;
+        let is_other_generation =
+            |old: ClusterSequence| (old.generation, old.stage) != (map.sequence.generation, map.sequence.stage);
+        let resets_batches = is_other_generation(self.core.watermark.sequence) || self.view.me != me;
         if resets_batches {
             self.take_batch_back(now, store, out);
             self.commit_until_cut(now, store, &map, out);
@@ -367,7 +368,7 @@ impl LogShards {
         // A copy that threads have read may get no further records.
         store.observers_mut().outdate(None);
         self.core.links.on_map(now.mono, &self.view);
-        self.follow_era(now.mono);
+        self.follow_generation(now.mono);
         if resets_batches {
             self.reset_batches();
         }

@@ -1,11 +1,12 @@
-//! A core's *watermark*: the highest batch of [the sequence](crate::era) up to which all parts are held.
+//! A core's *watermark*: the highest batch of [the sequence](crate::generation) up to which all parts are held.
 //!
 //! A record is *held* when it would be committed without the sequence. The sequencer counts the parts that a quorum has
 //! confirmed. A replica that is a quorum with it counts those that it gets, so its clients wait for one round trip.
 //! Any other replica is told. So there are several watermarks, and each is right.
 //!
-//! On a node with several cores only the [lead](crate::era::letters) adds the weights up, and tells those that wait.
-//! In a spread era no replica has all parts. Only primaries count there, and the sequencer's lead adds up for all.
+//! On a node with several cores only the [lead](crate::generation::letters) adds the weights up, and tells those that
+//! wait. In a spread generation no replica has all parts. Only primaries count there, and the sequencer's lead adds up
+//! for all.
 //!
 //! Not here: which records a copy may commit (`held`), and who wakes the shards (`shards/sequence`).
 
@@ -14,9 +15,9 @@ use std::ops::Range;
 
 use gridkv_engine::hash::ShardId;
 
-use crate::era::letters::HeldWeights;
-use crate::era::{BatchNumber, PartTag, WHOLE_WEIGHT};
-use crate::map::{ClusterSequence, EraStage, LeftOutShard};
+use crate::generation::letters::HeldWeights;
+use crate::generation::{BatchNumber, PartTag, WHOLE_WEIGHT};
+use crate::map::{ClusterSequence, GenerationStage, LeftOutShard};
 use crate::planted::{Bug, Planted};
 
 /// The sequencer has at most so many batches above its watermark. A replica that is further behind stops counting.
@@ -28,7 +29,7 @@ struct CountedShard {
     counted: u64,
     /// The batch that its commit waits for; 0 if none.
     awaits: u64,
-    /// Set if it is left out: the last batch that takes effect of the last era of its parts.
+    /// Set if it is left out: the last batch that takes effect of the last generation of its parts.
     cut: Option<BatchNumber>,
 }
 
@@ -60,7 +61,7 @@ pub(super) struct Watermark {
     waiting: Vec<ShardId>,
     /// Whether it has risen since the last [`Watermark::take_passed`].
     pub(super) has_risen: bool,
-    /// Whether the era is open, and has its primaries on several nodes.
+    /// Whether the generation is open, and has its primaries on several nodes.
     pub(super) is_spread: bool,
     /// Set if this core counts only some parts.
     shared: Option<SharedCount>,
@@ -87,12 +88,12 @@ impl Watermark {
 
     #[inline]
     pub(super) fn batch(&self) -> BatchNumber {
-        BatchNumber { era: self.sequence.era, number: self.number }
+        BatchNumber { generation: self.sequence.generation, number: self.number }
     }
 
     #[inline]
     pub(super) fn is_open(&self) -> bool {
-        self.sequence.stage == EraStage::Open
+        self.sequence.stage == GenerationStage::Open
     }
 
     /// Whether the next turn has to wake shards, or to tell the lead.
@@ -110,28 +111,28 @@ impl Watermark {
     /// The core adopts a map. All its shards get a turn afterwards. If it counts only some parts, `names` has the shard
     /// by which the lead knows it, and the lead's own.
     pub(super) fn on_map(&mut self, sequence: ClusterSequence, names: Option<(u16, ShardId)>, is_spread: bool) {
-        if sequence.stage != EraStage::Open || self.sequence.era != sequence.era {
+        if sequence.stage != GenerationStage::Open || self.sequence.generation != sequence.generation {
             self.has_risen = false;
-            let is_open = sequence.stage == EraStage::Open;
+            let is_open = sequence.stage == GenerationStage::Open;
             let shared =
                 |(core, lead): (u16, ShardId)| SharedCount { core, is_lead: core == lead.0, ..Default::default() };
             self.shared = names.filter(|_| is_open).map(shared);
             self.is_spread = is_open && is_spread;
         }
-        if std::mem::replace(&mut self.sequence, sequence).era != sequence.era {
+        if std::mem::replace(&mut self.sequence, sequence).generation != sequence.generation {
             self.number = 0;
             self.weights.clear();
             self.waiting.clear();
             self.shards.fill(CountedShard::default());
         }
-        if let EraStage::Cut(number) = sequence.stage {
+        if let GenerationStage::Cut(number) = sequence.stage {
             self.number = number;
         }
     }
 
-    /// The next map has this cut. Returns whether that is of the era which the core knows as closed.
+    /// The next map has this cut. Returns whether that is of the generation which the core knows as closed.
     pub(super) fn on_cut(&mut self, cut: BatchNumber) -> bool {
-        let is_own = self.sequence.era == cut.era && self.sequence.stage == EraStage::Closed;
+        let is_own = self.sequence.generation == cut.generation && self.sequence.stage == GenerationStage::Closed;
         self.number = if is_own { cut.number } else { self.number };
         is_own
     }
@@ -141,14 +142,16 @@ impl Watermark {
         self.shards.iter_mut().for_each(|shard| shard.cut = None);
         for it in all.iter().filter(|_| !self.planted.has(Bug::LeftOutKeepsParts)) {
             let own = it.shard.checked_sub(self.first_shard).and_then(|at| self.shards.get_mut(usize::from(at)));
-            own.into_iter().for_each(|shard| shard.cut = Some(BatchNumber { era: it.era, number: it.cut }));
+            own.into_iter()
+                .for_each(|shard| shard.cut = Some(BatchNumber { generation: it.generation, number: it.cut }));
         }
     }
 
     /// Whether the part of this batch in a shard may be committed once it is held.
     #[inline]
     pub(super) fn covers(&self, shard: ShardId, batch: BatchNumber) -> bool {
-        (batch <= self.batch() || batch.era == self.sequence.era && self.sequence.stage == EraStage::Over)
+        (batch <= self.batch()
+            || batch.generation == self.sequence.generation && self.sequence.stage == GenerationStage::Over)
             && self.shards[usize::from(shard.0 - self.first_shard)].cut.is_none_or(|cut| batch <= cut)
     }
 
@@ -158,11 +161,11 @@ impl Watermark {
         self.shards[usize::from(shard.0 - self.first_shard)].counted
     }
 
-    /// The part at this index is held. Within an era no term changes, so an index names one record.
+    /// The part at this index is held. Within a generation no term changes, so an index names one record.
     #[inline]
     pub(super) fn count(&mut self, shard: ShardId, index: u64, PartTag { batch, weight }: PartTag) {
-        // A part of a later era is counted when the map has come.
-        if !self.is_open() || batch.era != self.sequence.era {
+        // A part of a later generation is counted when the map has come.
+        if !self.is_open() || batch.generation != self.sequence.generation {
             return;
         }
         self.shards[usize::from(shard.0 - self.first_shard)].counted = index;
@@ -185,11 +188,11 @@ impl Watermark {
         self.shared.iter_mut().for_each(|it| it.is_due |= self.number > it.known && !it.is_lead);
     }
 
-    /// The lead gets the count of a core in the present era.
+    /// The lead gets the count of a core in the present generation.
     pub(super) fn on_held_elsewhere(&mut self, HeldWeights { core, watermark, weights }: &HeldWeights) {
-        let era = self.sequence.era;
-        self.raise(BatchNumber { era, number: *watermark });
-        weights.iter().for_each(|&(number, weight)| self.add(BatchNumber { era, number }, weight));
+        let generation = self.sequence.generation;
+        self.raise(BatchNumber { generation, number: *watermark });
+        weights.iter().for_each(|&(number, weight)| self.add(BatchNumber { generation, number }, weight));
         let Some(SharedCount { siblings, .. }) = self.shared.as_mut().filter(|own| *core != own.core) else { return };
         let at = siblings.iter().position(|sibling| sibling.0 == *core).unwrap_or_else(|| {
             siblings.push((*core, 0, 0));
@@ -229,7 +232,7 @@ impl Watermark {
 
     /// All parts up to this batch are held: the sequencer says so, or some copy has committed one of them.
     pub(super) fn raise(&mut self, batch: BatchNumber) {
-        if !self.is_open() || batch.era != self.sequence.era || batch.number <= self.number {
+        if !self.is_open() || batch.generation != self.sequence.generation || batch.number <= self.number {
             return;
         }
         self.weights.drain(..(batch.number - self.number).min(self.weights.len() as u64) as usize);
@@ -244,7 +247,7 @@ impl Watermark {
     #[inline]
     pub(super) fn await_batch(&mut self, shard: ShardId, batch: BatchNumber) {
         // Any other is covered only by a map.
-        if self.is_open() && batch.era == self.sequence.era {
+        if self.is_open() && batch.generation == self.sequence.generation {
             let awaits = &mut self.shards[usize::from(shard.0 - self.first_shard)].awaits;
             if std::mem::replace(awaits, batch.number) == 0 {
                 self.waiting.push(shard);
@@ -269,10 +272,10 @@ mod tests {
     use super::*;
 
     const REST: u32 = WHOLE_WEIGHT - 1;
-    const OPEN: ClusterSequence = ClusterSequence { is_wanted: true, era: 9, stage: EraStage::Open };
+    const OPEN: ClusterSequence = ClusterSequence { is_wanted: true, generation: 9, stage: GenerationStage::Open };
 
-    fn of(era: u64, number: u64) -> BatchNumber {
-        BatchNumber { era, number }
+    fn of(generation: u64, number: u64) -> BatchNumber {
+        BatchNumber { generation, number }
     }
 
     fn open() -> Watermark {
@@ -316,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_map_covers_a_batch_of_another_era_or_of_a_closed_one() {
+    fn only_the_map_covers_a_batch_of_another_generation_or_of_a_closed_one() {
         let mut watermark = open();
         watermark.raise(of(9, 5));
         watermark.raise(of(10, 8));
@@ -325,12 +328,12 @@ mod tests {
                 .map(|it| watermark.covers(ShardId(watermark.first_shard), it))
         };
         assert_eq!(covered(&watermark), [true, true, false, false, false]);
-        watermark.on_map(ClusterSequence { stage: EraStage::Closed, ..OPEN }, None, false);
+        watermark.on_map(ClusterSequence { stage: GenerationStage::Closed, ..OPEN }, None, false);
         watermark.count(ShardId(0), 1, PartTag { batch: of(9, 6), weight: WHOLE_WEIGHT });
         assert_eq!(covered(&watermark), [true, true, false, false, false]);
-        watermark.on_map(ClusterSequence { stage: EraStage::Cut(7), ..OPEN }, None, false);
+        watermark.on_map(ClusterSequence { stage: GenerationStage::Cut(7), ..OPEN }, None, false);
         assert_eq!(covered(&watermark), [true, true, true, false, false]);
-        watermark.on_map(ClusterSequence { stage: EraStage::Over, ..OPEN }, None, false);
+        watermark.on_map(ClusterSequence { stage: GenerationStage::Over, ..OPEN }, None, false);
         assert_eq!(covered(&watermark), [true, true, true, true, false]);
     }
 }

@@ -30,7 +30,7 @@
 //! | `Await` | tell me when this key has another stamp | `Changed` |
 //! | `Arrivals` | you are the next primary, and these readers wait at streams | |
 //! | `Watermark` | all parts up to this batch are held | |
-//! | `Letters` | these bytes belong to the letters of a spread era | `Letters` |
+//! | `Letters` | these bytes belong to the letters of a spread generation | `Letters` |
 //!
 //! Any message may be lost, doubled or late. Every section names the term that its sender has adopted.
 
@@ -45,8 +45,8 @@ use super::api::{DiskRoom, RequestKind};
 use super::origins::OriginTable;
 use super::record::MAX_ID;
 use super::worth::CopyWorth;
-use crate::era::BatchNumber;
-use crate::era::letter_stream::LetterStretch;
+use crate::generation::BatchNumber;
+use crate::generation::letter_stream::LetterStretch;
 use crate::ids::{LogPosition, NodeNo};
 
 const KIND_AT: usize = 22;
@@ -574,10 +574,12 @@ impl<'a> LogSection<'a> {
                 grants
             }
             LogSection::Commit { index } => return put(to, [first_word(32, 0, 0), term, index]),
-            LogSection::Watermark(batch) => return put(to, [first_word(34, 0, 0), term, batch.era, batch.number]),
-            LogSection::Letters(LetterStretch { era, offset, received, bytes }) => {
+            LogSection::Watermark(batch) => {
+                return put(to, [first_word(34, 0, 0), term, batch.generation, batch.number]);
+            }
+            LogSection::Letters(LetterStretch { generation, offset, received, bytes }) => {
                 head(to, 35, 0, bytes.len());
-                put(to, [era, offset, received]);
+                put(to, [generation, offset, received]);
                 bytes
             }
             LogSection::Where => return head(to, 11, 0, 0),
@@ -738,12 +740,12 @@ impl<'a> LogSection<'a> {
             }
             32 => take(message).map(|[index]| LogSection::Commit { index })?,
             34 => {
-                let [era, number] = take(message)?;
-                LogSection::Watermark(BatchNumber { era, number: bounded(number)? })
+                let [generation, number] = take(message)?;
+                LogSection::Watermark(BatchNumber { generation, number: bounded(number)? })
             }
             35 => {
-                let [era, offset, received] = take(message)?;
-                LogSection::Letters(LetterStretch { era, offset, received, bytes: payload(message)? })
+                let [generation, offset, received] = take(message)?;
+                LogSection::Letters(LetterStretch { generation, offset, received, bytes: payload(message)? })
             }
             36 => {
                 let [index] = take(message)?;
@@ -763,14 +765,15 @@ impl<'a> LogSection<'a> {
 }
 
 /// The payload of a `Restart`: the highest forgotten life, then a life and an id for each origin. Each of them is
-/// a pair of words. In a log that has had parts, two pairs without a life follow: the last batch's era and number.
+/// a pair of words. In a log that has had parts, two pairs without a life follow: the last batch's generation and
+/// number.
 pub(super) fn pack_origins(origins: &OriginTable) -> Vec<u8> {
     let mut bytes = Vec::new();
     for &(origin, id) in std::iter::once(&(origins.forgotten, 0)).chain(&origins.last) {
         put(&mut bytes, [u64::from(origin.0), id]);
     }
     if origins.last_batch != BatchNumber::default() {
-        put(&mut bytes, [0, origins.last_batch.era, 0, origins.last_batch.number]);
+        put(&mut bytes, [0, origins.last_batch.generation, 0, origins.last_batch.number]);
     }
     bytes
 }
@@ -782,7 +785,7 @@ pub(super) fn unpack_origins(bytes: &[u8]) -> OriginTable {
     let mut origins = OriginTable { forgotten: pairs.next().unwrap_or_default().0, ..OriginTable::default() };
     for pair in pairs {
         match pair {
-            (NodeNo(0), era) if origins.last_batch.era == 0 => origins.last_batch.era = era,
+            (NodeNo(0), generation) if origins.last_batch.generation == 0 => origins.last_batch.generation = generation,
             (NodeNo(0), number) => origins.last_batch.number = number,
             (origin, id) => origins.note(origin, id),
         }
@@ -960,20 +963,20 @@ mod tests {
         assert_recorded("log-9.txt", &sections_of_leases(), |it, to| it.write(ShardId(200), 6, to));
     }
 
-    fn sections_of_eras() -> Vec<LogSection<'static>> {
+    fn sections_of_generations() -> Vec<LogSection<'static>> {
         let (kind, demand, bytes) = (RequestKind::Sequenced, Demand::Commit, b"bytes");
         vec![
             LogSection::Arrivals { bytes },
-            LogSection::Watermark(BatchNumber { era: 1, number: 2 }),
+            LogSection::Watermark(BatchNumber { generation: 1, number: 2 }),
             LogSection::Forward(Forward { id: 1, after: 2, hash: KeyHash(3), kind, demand, may_lease: false, bytes }),
-            LogSection::Letters(LetterStretch { era: 1, offset: 2, received: 3, bytes: b"thirteen byte" }),
+            LogSection::Letters(LetterStretch { generation: 1, offset: 2, received: 3, bytes: b"thirteen byte" }),
         ]
     }
 
     #[test]
-    fn eras_have_their_recorded_bytes() {
-        assert_recorded("log-10.txt", &sections_of_eras(), |it, to| it.write(ShardId(200), 6, to));
-        let (last, last_batch) = (vec![(NodeNo(2), 3)].into(), BatchNumber { era: 4, number: 5 });
+    fn generations_have_their_recorded_bytes() {
+        assert_recorded("log-10.txt", &sections_of_generations(), |it, to| it.write(ShardId(200), 6, to));
+        let (last, last_batch) = (vec![(NodeNo(2), 3)].into(), BatchNumber { generation: 4, number: 5 });
         assert_recorded("log-payloads-10.txt", &[OriginTable { last, forgotten: NodeNo(1), last_batch }], |it, to| {
             *to = pack_origins(it);
             assert_eq!(&unpack_origins(to), it);
@@ -1033,7 +1036,8 @@ mod tests {
     #[test]
     fn each_section_has_its_recorded_bytes() {
         assert_each_variant!(
-            [sections(), sections_of_streams(), sections_of_leases(), sections_of_eras(), vec![ADVANCE]].concat(),
+            [sections(), sections_of_streams(), sections_of_leases(), sections_of_generations(), vec![ADVANCE]]
+                .concat(),
             LogSection::Record(_),
             LogSection::Advance { .. },
             LogSection::Pause,
@@ -1100,7 +1104,7 @@ mod tests {
 
     #[test]
     fn every_section_is_read_as_it_was_written_and_refused_when_cut() {
-        for section in [sections(), sections_of_streams(), sections_of_leases(), sections_of_eras()].concat() {
+        for section in [sections(), sections_of_streams(), sections_of_leases(), sections_of_generations()].concat() {
             let (mut written, mut aligned) = (Vec::new(), AlignedVec::<8>::new());
             section.write(ShardId(200), 6, &mut written);
             aligned.extend_from_slice(&written);

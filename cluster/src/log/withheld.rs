@@ -1,9 +1,9 @@
 //! The changes of one shard that a start keeps from the store, because a cut may yet drop their records.
 //!
 //! A primary's journal has the changes of its tail, and no undo. For a plain record that does no harm: the log with
-//! that record may always win. But a [part](crate::era) may have to go, even from the only whole copy. So the changes
-//! from the first open part on wait here until a later note tells of their commit. Those that are left at the end
-//! become a tail that the store does not show, like a replica's.
+//! that record may always win. But a [part](crate::generation) may have to go, even from the only whole copy. So the
+//! changes from the first open part on wait here until a later note tells of their commit. Those that are left at the
+//! end become a tail that the store does not show, like a replica's.
 //!
 //! A snapshot has no such changes: it counts only once its parts are committed or undone (`shards/sequence`).
 //!

@@ -3,8 +3,8 @@
 //! A change never leaves its node: only the map that results from it does.
 
 use super::{
-    Candidate, CatalogStep, ClusterFollowing, EraStep, MAX_COPIES, Map, MapRefusal, Quorums, ShardStep, Standing,
-    SwitchStep, TAKEOVER_EPOCHS, check_program, invalid, majority,
+    Candidate, CatalogStep, ClusterFollowing, GenerationStep, MAX_COPIES, Map, MapRefusal, Quorums, ShardStep,
+    Standing, SwitchStep, TAKEOVER_EPOCHS, check_program, invalid, majority,
 };
 use crate::ids::NodeNo;
 
@@ -85,18 +85,19 @@ pub enum MapChange {
         /// The step.
         step: CatalogStep,
     },
-    /// Sets whether the cluster wants [the sequence](crate::era). The planner then gathers or spreads the primaries.
+    /// Sets whether the cluster wants [the sequence](crate::generation). The planner then gathers or spreads the
+    /// primaries.
     Sequence(bool),
     /// The same, if it is the first choice. Otherwise it is stale.
     FirstSequence(bool),
     /// Raises [`Map::databases`]. Stale if the map has as many, or a switch is under way.
     Databases(u8),
-    /// Takes an era that is ending further. Stale if it is another one, or has taken that step.
-    Era {
-        /// The era.
-        era: u64,
+    /// Takes a generation that is ending further. Stale if it is another one, or has taken that step.
+    Generation {
+        /// The generation.
+        generation: u64,
         /// The step.
-        step: EraStep,
+        step: GenerationStep,
     },
 }
 
@@ -180,7 +181,7 @@ impl Map {
             &MapChange::Sequence(is_wanted) | &MapChange::FirstSequence(is_wanted) => {
                 next = self.wanting_sequence(is_wanted)?;
             }
-            MapChange::Era { era, step } => next = self.after_era_step(*era, step)?,
+            MapChange::Generation { generation, step } => next = self.after_generation_step(*generation, step)?,
             &MapChange::Databases(count) if self.lacks_databases(count) => next.databases = count,
             MapChange::Databases(_) => return Err(MapRefusal::Stale),
             MapChange::Replicas(_) | MapChange::Following(_) if !self.has_log() => {
@@ -203,7 +204,7 @@ impl Map {
         next.settle_primaries();
         next.forget_lost();
         next.rest_numbers(self);
-        next.settle_era(self);
+        next.settle_generation(self);
         debug_assert_eq!(next.check(), Ok(()));
         Ok(next)
     }

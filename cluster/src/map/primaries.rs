@@ -27,7 +27,7 @@ impl Map {
     /// The present primary, or else the first replica that can be one. A replica that leaves the set comes last.
     fn choose_primary(&self, placement: &Placement) -> Option<NodeNo> {
         let staying = placement.replicas.iter().map(|r| r.node).filter(|&node| placement.leaving != Some(node));
-        // A gathered era needs the same choice in all shards.
+        // A gathered generation needs the same choice in all shards.
         let gathers = self.sequence.is_wanted && !self.has_more_nodes_than_copies();
         let lowest = staying.clone().filter(|&node| gathers && self.can_be_primary(placement, node));
         let mut all = std::iter::once(placement.primary).chain(lowest.min()).chain(staying).chain(placement.leaving);

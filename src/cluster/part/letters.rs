@@ -1,8 +1,8 @@
 //! The letters of the sequence between the cores of a node.
 //!
-//! Not here: what they say ([`gridkv_cluster::era`]).
+//! Not here: what they say ([`gridkv_cluster::generation`]).
 
-use gridkv_cluster::era::SequenceLetter;
+use gridkv_cluster::generation::SequenceLetter;
 
 use super::ClusterPart;
 use crate::data::gate::Gate;

@@ -21,12 +21,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_channel::oneshot;
-use gridkv_cluster::era::SequenceLetter;
+use gridkv_cluster::generation::SequenceLetter;
 use gridkv_cluster::health::{HealthReport, NodeFault};
 use gridkv_cluster::ids::{NodeNo, Now};
 use gridkv_cluster::leaderless::repair::SweepStats;
 use gridkv_cluster::log::LogShards;
-use gridkv_cluster::map::{EraStage, Placement, Replica, Stage};
+use gridkv_cluster::map::{GenerationStage, Placement, Replica, Stage};
 use gridkv_cluster::outbox::{Failure, Outbox};
 use gridkv_cluster::replication::Replication;
 use gridkv_engine::Millis;
@@ -409,10 +409,10 @@ impl ClusterPart {
         let map = &self.shards.view().map;
         match map.sequence.stage {
             _ if !map.sequence.is_wanted || level != 0 => ClusterSequencer::Missing,
-            EraStage::Open => ClusterSequencer::Present,
-            _ if self.log().is_some_and(LogShards::is_era_overdue) => ClusterSequencer::Missing,
-            // Requests wait for the next era.
-            EraStage::Closed | EraStage::Cut(_) if map.keeps_sequence() => ClusterSequencer::Present,
+            GenerationStage::Open => ClusterSequencer::Present,
+            _ if self.log().is_some_and(LogShards::is_generation_overdue) => ClusterSequencer::Missing,
+            // Requests wait for the next generation.
+            GenerationStage::Closed | GenerationStage::Cut(_) if map.keeps_sequence() => ClusterSequencer::Present,
             _ => ClusterSequencer::Missing,
         }
     }

@@ -210,8 +210,8 @@ impl ClusterPart {
         if let Some((leader, report)) = self.out.take_hand_over() {
             reports.push(ControlInput::HandedOver(leader, report));
         }
-        if let Some(report) = self.out.take_era_report() {
-            reports.push(ControlInput::Era(report));
+        if let Some(report) = self.out.take_generation_report() {
+            reports.push(ControlInput::Generation(report));
         }
         if is_syncing {
             reports.push(ControlInput::Syncing);

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_channel::oneshot;
-use gridkv_cluster::era::push_piece;
+use gridkv_cluster::generation::push_piece;
 use gridkv_cluster::ids::{NodeNo, Now};
 use gridkv_cluster::log::{CacheableRead, LogRequest, LogShards, LogWireError, RequestError, RequestKind};
 use gridkv_cluster::outbox::{Failure, Outbox};

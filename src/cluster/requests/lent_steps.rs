@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use gridkv_cluster::era::PieceRefusal;
+use gridkv_cluster::generation::PieceRefusal;
 
 use crate::data::atomic::AtomicWork;
 

@@ -2,7 +2,7 @@
 //!
 //! Not here: which node is full, and for which writes ([`gridkv_cluster::log`]).
 
-use gridkv_cluster::era::PieceRefusal;
+use gridkv_cluster::generation::PieceRefusal;
 use gridkv_cluster::ids::NodeNo;
 use gridkv_cluster::log::{DiskRoom, DiskShortage};
 use gridkv_cluster::map::Map;

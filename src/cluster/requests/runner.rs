@@ -9,7 +9,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use gridkv_cluster::era::{LentChanges, LentEnd, LentRound, LoanRemarks, PieceEnd};
+use gridkv_cluster::generation::{LentChanges, LentEnd, LentRound, LoanRemarks, PieceEnd};
 use gridkv_cluster::ids::NodeNo;
 use gridkv_cluster::log::{DiskShortage, ReadName, RequestError, RequestKind, RequestRun, RequestRunner, UsedShards};
 use gridkv_cluster::map::Map;

@@ -115,7 +115,7 @@ fn candidates<'a>(core: &CoreRc, view: &'a NodeView) -> Vec<&'a Member> {
     let mut members = Vec::from_iter(
         view.map.present().filter(|it| it.standing == Standing::Up && it.about.client.port() != 0 && runs(it)),
     );
-    // Unlike the sequencer, this is known between two eras, too.
+    // Unlike the sequencer, this is known between two generations, too.
     let gatherer = view.map.gathers_primaries().then(|| view.map.placements[0].primary);
     // The ends of a broken link could not agree on either of them.
     // A lossy link is broken at times, and the master must not change with each of them.

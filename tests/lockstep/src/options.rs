@@ -14,9 +14,9 @@ pub(crate) enum Events {
     Faults,
 }
 
-/// The eras of a cluster's sequence.
+/// The generations of a cluster's sequence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Eras {
+pub(crate) enum Generations {
     /// Three nodes, of which the sequencer has all primaries
     Gathered,
     /// Four to six nodes, each with its share of the primaries
@@ -108,9 +108,9 @@ pub(crate) struct Options {
     /// Demand more of pipelines than the manual promises; this adds the workload `lists`
     #[arg(long, value_delimiter = ',')]
     pub(crate) demand: Vec<Demand>,
-    /// The eras of the sequence; `--nodes` overrides their number of nodes [default: by the seed]
+    /// The generations of the sequence; `--nodes` overrides their number of nodes [default: by the seed]
     #[arg(long)]
-    pub(crate) eras: Option<Eras>,
+    pub(crate) generations: Option<Generations>,
     /// Where the nodes keep their data [default: by the seed]
     #[arg(long)]
     pub(crate) storage: Option<Storage>,
@@ -138,7 +138,7 @@ impl Options {
             ("old-program", self.old_program.iter().map(|path| path.display().to_string()).collect()),
             ("nodes", self.nodes.iter().map(u8::to_string).collect()),
             ("cores", self.cores.iter().map(u8::to_string).collect()),
-            ("eras", names(&self.eras)),
+            ("eras", names(&self.generations)),
             ("storage", names(&self.storage)),
             ("events", names(&self.events)),
             ("workloads", names(&self.workloads)),
@@ -159,7 +159,7 @@ mod tests {
 
     #[test]
     fn the_printed_command_has_every_option_that_shapes_a_run() {
-        let flags = "--program a --old-program b --nodes 3 --cores 2 --eras none --storage tiered --events faults \
+        let flags = "--program a --old-program b --nodes 3 --cores 2 --generations none --storage tiered --events faults \
             --workloads lists --workloads queues --demand no-gaps --set fsync=never --twice";
         let options = Options::parse_from(format!("lockstep --seeds 9 {flags}").split(' '));
         assert_eq!(options.command_for(7), format!("scripts/lockstep --seed 7 {flags}"));

@@ -11,7 +11,7 @@ use clap::ValueEnum;
 use crate::model::chance::Chance;
 use crate::model::network::LinkHabits;
 use crate::model::time::{MICRO, MILLI, Nanos};
-use crate::options::{Demand, Eras, Events, Options, Storage, Workload};
+use crate::options::{Demand, Events, Generations, Options, Storage, Workload};
 use crate::world::TurnHabits;
 
 pub(crate) const MACHINES: usize = 6;
@@ -86,10 +86,10 @@ impl Scenario {
     pub(crate) fn draw(seed: u64, options: &Options) -> Scenario {
         let chance = &mut Chance::new(seed, "scenario");
         let nodes = chance.pick(&[1, 1, 1, 1, 2, 3, 3, 3, 3, 3, 3, 3, 4, 4, 5, 6]);
-        let nodes = usize::from(options.nodes.unwrap_or(match options.eras {
-            Some(Eras::Gathered) => 3,
-            Some(Eras::Spread) => 4 + (seed % 3) as u8,
-            Some(Eras::None) | None => nodes,
+        let nodes = usize::from(options.nodes.unwrap_or(match options.generations {
+            Some(Generations::Gathered) => 3,
+            Some(Generations::Spread) => 4 + (seed % 3) as u8,
+            Some(Generations::None) | None => nodes,
         }));
         let cores = [(); MACHINES].map(|()| {
             let most = if chance.one_in(32) || nodes == 1 { MOST_CORES as u64 } else { 3 };
@@ -153,7 +153,8 @@ impl Scenario {
         }
         Scenario {
             cuts_power: options.power_cuts,
-            wants_sequence: nodes > 1 && options.eras.map_or(wants_sequence, |eras| eras != Eras::None),
+            wants_sequence: nodes > 1
+                && options.generations.map_or(wants_sequence, |generations| generations != Generations::None),
             // The release is in memory by default, and so is a node that may evict any key.
             implies_storage: storage == Storage::Default && !has_release && !settings.contains_key("maxmemory-policy"),
             has_release,
@@ -180,7 +181,7 @@ impl Scenario {
     pub(crate) fn promises(&self, asks_for_order: bool) -> Vec<Demand> {
         let is_default = !self.has_release || self.wants_sequence;
         let by_setting = is_default && !self.sets("pipeline-order");
-        // Between two eras, the commands of a cluster may go one by one.
+        // Between two generations, the commands of a cluster may go one by one.
         let has_runs = !self.is_cluster() || self.wants_sequence && self.events == Events::None;
         let arrives_whole = self.links.split_one_in == 0;
         let has_budget = !self.sets("maxmemory-clients") && !self.sets("output-high-water");

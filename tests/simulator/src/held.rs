@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::rc::Rc;
 
-use gridkv_cluster::era::SequenceLetter;
+use gridkv_cluster::generation::SequenceLetter;
 use gridkv_cluster::ids::{LogPosition, NodeNo};
 use gridkv_cluster::log::RequestError;
 use gridkv_engine::hash::{KeyHash, ShardId};

@@ -222,7 +222,7 @@ impl Rule {
             | Bug::ReplicaCountsInSpread
             | Bug::MissIsNumbered
             | Bug::SyncForgetsBatch
-            | Bug::EraEndsBeforeDrop
+            | Bug::GenerationEndsBeforeDrop
             | Bug::OverrunIsSealed
             | Bug::HeldShardIsOpen
             | Bug::CountsBeforeJournal

@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn a_seed_with_spread_eras() {
+    fn a_seed_with_spread_generations() {
         let run = run(&Options::of_log(7, 5).with_transactions().with_spread_sequence(), Planted::default());
         assert_eq!(run.violation, None);
         assert!(run.stats.sequenced[0] > 0, "no transaction has passed a sequencer");

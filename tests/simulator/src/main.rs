@@ -85,7 +85,7 @@ struct Args {
     /// With `--transactions`: most of them go to a sequencer. Also with `--leases` and `--disks`.
     #[arg(long, requires = "transactions")]
     sequence: bool,
-    /// With `--sequence`: there are more nodes than copies, so the primaries of an era are on several nodes.
+    /// With `--sequence`: there are more nodes than copies, so the primaries of a generation are on several nodes.
     #[arg(long, requires = "sequence")]
     spread: bool,
     /// Under the log: cores are busy for seconds, or stuck. Also with `--disks` and `--collections`.
@@ -176,7 +176,7 @@ impl Args {
         match self.mode() {
             Mode::Leaderless => Bug::ALL.to_vec(),
             Mode::Switch => Bug::OF_SWITCH.to_vec(),
-            Mode::Log if self.spread => Bug::OF_SPREAD_ERAS.to_vec(),
+            Mode::Log if self.spread => Bug::OF_SPREAD_GENERATIONS.to_vec(),
             Mode::Log if self.sequence && self.disks => Bug::OF_SEQUENCE_ON_DISK.to_vec(),
             Mode::Log if self.sequence => {
                 Bug::OF_SEQUENCE.into_iter().filter(|bug| self.leases == (*bug == Bug::RelaysPart)).collect()
@@ -422,7 +422,7 @@ struct Sum {
     ended: [u64; 3],
     transactions: [u64; 3],
     sequenced: [u64; 3],
-    eras_without_shards: u64,
+    generations_without_shards: u64,
     moves: [u64; 3],
     leased: [u64; 2],
     losses: [u64; 2],
@@ -476,10 +476,10 @@ fn many(args: &Args, planted: Planted) -> usize {
     if let [done @ (1..), failed, unknown] = sum.transactions {
         println!("transactions: {done} done, {failed} failed, {unknown} unknown");
     }
-    if let [done @ (1..), eras, cuts] = sum.sequenced {
+    if let [done @ (1..), generations, cuts] = sum.sequenced {
         println!(
-            "sequence: {done} transactions done, {eras} eras, {cuts} cuts, {} of them without some shard",
-            sum.eras_without_shards
+            "sequence: {done} transactions done, {generations} eras, {cuts} cuts, {} of them without some shard",
+            sum.generations_without_shards
         );
     }
     if let [keys @ (1..), moves, walks] = sum.moves {
@@ -524,7 +524,7 @@ fn add(sum: &mut Sum, seed: u64, run: &Run, differs: bool, is_full: bool) {
     sum.checked += run.stats.checked;
     sum.ended.iter_mut().zip(run.stats.ended).for_each(|(sum, n)| *sum += n);
     sum.transactions.iter_mut().zip(run.stats.transactions).for_each(|(sum, n)| *sum += n);
-    sum.eras_without_shards += run.stats.eras_without_shards;
+    sum.generations_without_shards += run.stats.generations_without_shards;
     sum.sequenced.iter_mut().zip(run.stats.sequenced).for_each(|(sum, n)| *sum += n);
     sum.moves.iter_mut().zip(run.stats.moves).for_each(|(sum, n)| *sum += n);
     sum.leased.iter_mut().zip(run.stats.leased).for_each(|(sum, n)| *sum += n);

@@ -16,7 +16,7 @@ use crate::options::Options;
 use crate::plane::{Disk, Plane};
 use crate::threads::ThreadCaches;
 pub use crate::values::{bytes_of, value_of};
-use gridkv_cluster::era::SequenceLetter;
+use gridkv_cluster::generation::SequenceLetter;
 use gridkv_cluster::ids::{NodeId, NodeNo, Now};
 use gridkv_cluster::leaderless::context::Pages;
 use gridkv_cluster::leaderless::shards::Limits;

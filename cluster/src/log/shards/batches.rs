@@ -6,10 +6,10 @@
 //!       └──────────────────── all is undone ◀── a further order ───────────────┘
 //! ```
 //!
-//! After a speculative order the parts follow at once. With one core, all that usually happens within a turn. An era
-//! that ends takes its undecided batch along.
+//! After a speculative order the parts follow at once. With one core, all that usually happens within a turn. A
+//! generation that ends takes its undecided batch along.
 //!
-//! Not here: forming and deciding batches ([`crate::era::lead`]), the way of letters (`post`), lending keys
+//! Not here: forming and deciding batches ([`crate::generation::lead`]), the way of letters (`post`), lending keys
 //! (`lending`), and what becomes of the parts (`sequence`).
 
 use std::collections::VecDeque;
@@ -21,14 +21,14 @@ use gridkv_engine::store::{ShardRole, Store};
 use super::LogShards;
 use super::post::LetterPost;
 use super::turns::LentDriver;
-use crate::era::caution::LeadCaution;
-use crate::era::lead::{BatchLead, BatchPolicy, LeadOutput};
-use crate::era::lent::LoanOrder;
-use crate::era::letters::{
+use crate::generation::caution::LeadCaution;
+use crate::generation::lead::{BatchLead, BatchPolicy, LeadOutput};
+use crate::generation::lent::LoanOrder;
+use crate::generation::letters::{
     BatchOrder, BatchReport, BatchVerdict, LetterContent, LetterRoute, RanPiece, ReportedShards,
 };
-use crate::era::pieces::{SequencedRequest, SequencedWay, pieces_of};
-use crate::era::{PartTag, PieceEnd, PieceRefusal, SequenceLetter};
+use crate::generation::pieces::{SequencedRequest, SequencedWay, pieces_of};
+use crate::generation::{PartTag, PieceEnd, PieceRefusal, SequenceLetter};
 use crate::ids::Now;
 use crate::log::api::{DiskRoom, RequestKind, RequestRun, RequestRunner};
 use crate::log::cold::fetch;
@@ -55,7 +55,7 @@ pub(super) struct BatchBooks {
     /// The shard by which the lead knows this core, if that may have primaries.
     pub(super) name: Option<u16>,
     pub(super) post: LetterPost,
-    /// Letters for this core, and those of an era that it has yet to hear of.
+    /// Letters for this core, and those of a generation that it has yet to hear of.
     pub(super) letters: VecDeque<SequenceLetter>,
     early: Vec<SequenceLetter>,
     /// The order that waits, and since when.
@@ -73,7 +73,7 @@ impl BatchBooks {
         self.order.is_some() || !self.lead.is_idle()
     }
 
-    /// Whether this core has the primary of a shard, in an open era.
+    /// Whether this core has the primary of a shard, in an open generation.
     #[inline]
     pub(super) fn is_own(&self, shard: ShardId) -> bool {
         Some(self.lead.core_of(shard)) == self.name
@@ -100,15 +100,15 @@ impl LogShards {
         self.batches.lead.has_undecided() || !self.core.batch.held.is_empty()
     }
 
-    /// Forgets all that is undecided. Call it when an era has begun or closed.
+    /// Forgets all that is undecided. Call it when a generation has begun or closed.
     pub(super) fn reset_batches(&mut self) {
-        let (era, firsts) =
-            (self.view.map.sequence.era, self.primary_cores().first_shards(self.view.keyspace().shards));
-        self.batches.name = self.name_in_era();
+        let (generation, firsts) =
+            (self.view.map.sequence.generation, self.primary_cores().first_shards(self.view.keyspace().shards));
+        self.batches.name = self.name_in_generation();
         let (books, left_out) = (&mut self.batches, self.view.map.left_out.first().map(|it| it.shard));
         self.core.batch.held.set_foreign(firsts.iter().map(|first| Some(*first) != books.name).collect());
-        (books.lead, books.order) = (BatchLead::new(era, firsts, left_out, self.core.planted), None);
-        books.post.keep_from(era + u64::from(!self.core.watermark.is_spread));
+        (books.lead, books.order) = (BatchLead::new(generation, firsts, left_out, self.core.planted), None);
+        books.post.keep_from(generation + u64::from(!self.core.watermark.is_spread));
         books.letters = books.early.drain(..).chain(books.letters.drain(..)).collect();
         books.is_due = !books.letters.is_empty() || books.post.has_arrivals();
         (self.core.batch.admitted, self.core.batch.admitted_bytes) = Default::default();
@@ -186,9 +186,9 @@ impl LogShards {
         letter: SequenceLetter,
         output: &mut LeadOutput,
     ) {
-        if letter.era > self.view.map.sequence.era {
+        if letter.generation > self.view.map.sequence.generation {
             return self.batches.early.push(letter);
-        } else if letter.era < self.view.map.sequence.era || !self.core.watermark.is_open() {
+        } else if letter.generation < self.view.map.sequence.generation || !self.core.watermark.is_open() {
             return;
         }
         match letter.route {
@@ -336,7 +336,7 @@ impl LogShards {
         }
     }
 
-    /// A shard whose store has failed has lost its changes. It gets another primary, which ends the era.
+    /// A shard whose store has failed has lost its changes. It gets another primary, which ends the generation.
     fn may_seal(&self) -> bool {
         let first = self.view.owned.start;
         self.core.batch.held.all().iter().all(|shard| self.shards[usize::from(shard.0 - first)].state().is_serving)

@@ -1,4 +1,5 @@
-//! A core's part in a batch [on lent keys](crate::era::lent): it lends its keys, and later takes over their changes.
+//! A core's part in a batch [on lent keys](crate::generation::lent): it lends its keys, and later takes over their
+//! changes.
 //!
 //! A shard is held and closed from its first loan on, so nothing expires or is evicted in it. It is held even if its
 //! key is refused: each core that the lead has asked writes a part.
@@ -10,8 +11,8 @@ use gridkv_engine::store::{ShardRole, Store};
 
 use super::LogShards;
 use super::turns::LentDriver;
-use crate::era::lent::{CoreLoan, LoanOrder};
-use crate::era::{BorrowedKey, KeyWish, LentChanges, PieceRefusal};
+use crate::generation::lent::{CoreLoan, LoanOrder};
+use crate::generation::{BorrowedKey, KeyWish, LentChanges, PieceRefusal};
 use crate::log::api::{RequestKind, RequestRun, RequestRunner};
 use crate::log::context::ShardContext;
 use crate::log::copy::ShardCopy;

@@ -1,4 +1,4 @@
-//! The way of [letters](crate::era::letters) between the nodes of a spread era.
+//! The way of [letters](crate::generation::letters) between the nodes of a spread generation.
 //!
 //! ```text
 //!   any core ──▶ the first core of its node ══ a stream ══▶ the first core of the other node ──▶ the core of a shard
@@ -16,9 +16,9 @@ use gridkv_engine::hash::ShardId;
 use gridkv_engine::store::Store;
 
 use super::LogShards;
-use crate::era::SequenceLetter;
-use crate::era::letter_stream::{LetterStream, LetterStretch};
-use crate::era::letters::{BatchVerdict, LetterContent, LetterRoute};
+use crate::generation::SequenceLetter;
+use crate::generation::letter_stream::{LetterStream, LetterStretch};
+use crate::generation::letters::{BatchVerdict, LetterContent, LetterRoute};
 use crate::ids::NodeNo;
 use crate::log::context::RETRY_MS;
 use crate::log::wire::LogSection;
@@ -28,7 +28,7 @@ use crate::outbox::Outbox;
 /// The shard that makes a core the first one of its node.
 const FIRST_SHARD: ShardId = ShardId(0);
 
-/// The era of a stretch may have begun in a map that is so much newer. The sender repeats any other later.
+/// The generation of a stretch may have begun in a map that is so much newer. The sender repeats any other later.
 const MAPS_AHEAD: u64 = 16;
 
 /// What the first core of a node keeps for that.
@@ -42,9 +42,9 @@ pub(super) struct LetterPost {
 }
 
 impl LetterPost {
-    /// Drops the streams of all eras before this one.
-    pub(super) fn keep_from(&mut self, era: u64) {
-        self.streams.retain(|_, (stream, _)| stream.era >= era);
+    /// Drops the streams of all generations before this one.
+    pub(super) fn keep_from(&mut self, generation: u64) {
+        self.streams.retain(|_, (stream, _)| stream.generation >= generation);
         self.has_arrivals = !self.streams.is_empty();
     }
 
@@ -53,22 +53,26 @@ impl LetterPost {
         self.has_arrivals
     }
 
-    /// `None` if that node has begun a later era.
-    fn stream(&mut self, node: NodeNo, era: u64) -> Option<&mut LetterStream> {
+    /// `None` if that node has begun a later generation.
+    fn stream(&mut self, node: NodeNo, generation: u64) -> Option<&mut LetterStream> {
         let (stream, _) = self.streams.entry(node).or_default();
-        if stream.era < era {
-            *stream = LetterStream::new(era);
+        if stream.generation < generation {
+            *stream = LetterStream::new(generation);
         }
-        (stream.era == era).then_some(stream)
+        (stream.generation == generation).then_some(stream)
     }
 }
 
 impl LogShards {
-    /// Sends a letter of the present era to the core of a shard: that of its primary, if the era is spread.
+    /// Sends a letter of the present generation to the core of a shard: that of its primary, if the generation is
+    /// spread.
     pub(super) fn write_to(&mut self, to: ShardId, content: LetterContent, awaits_log: bool, out: &mut Outbox) {
         let is_abroad = self.core.watermark.is_spread && self.view.map.placement(to).primary != self.view.me;
         let (to, route) = if is_abroad { (FIRST_SHARD, LetterRoute::Onward(to)) } else { (to, LetterRoute::Within) };
-        self.deliver(SequenceLetter { to, awaits_log, era: self.view.map.sequence.era, route, content }, out);
+        self.deliver(
+            SequenceLetter { to, awaits_log, generation: self.view.map.sequence.generation, route, content },
+            out,
+        );
     }
 
     pub(super) fn write_to_lead(&mut self, content: LetterContent, awaits_log: bool, out: &mut Outbox) {
@@ -83,12 +87,14 @@ impl LogShards {
         }
     }
 
-    /// Puts a letter of the open era into the stream to the primary of a shard.
+    /// Puts a letter of the open generation into the stream to the primary of a shard.
     pub(super) fn post_letter(&mut self, to: ShardId, content: &LetterContent) {
         let (map, lead, post) = (&self.view.map, &self.batches.lead, &mut self.batches.post);
         let mut letter = std::mem::take(&mut post.buffer);
         content.write(to, |shard| lead.core_of(shard) == lead.core_of(to), &mut letter);
-        post.stream(map.placement(to).primary, map.sequence.era).into_iter().for_each(|stream| stream.add(&letter));
+        post.stream(map.placement(to).primary, map.sequence.generation)
+            .into_iter()
+            .for_each(|stream| stream.add(&letter));
         letter.clear();
         letter.shrink_to(self.core.limits.page_bytes);
         post.buffer = letter;
@@ -97,11 +103,11 @@ impl LogShards {
     /// A stretch has come. A turn must follow.
     pub(super) fn on_stretch(&mut self, from: NodeNo, stretch: LetterStretch<'_>) {
         let Map { sequence, epoch, .. } = &*self.view.map;
-        let eras = sequence.era + u64::from(!self.core.watermark.is_spread)..epoch + MAPS_AHEAD;
+        let generations = sequence.generation + u64::from(!self.core.watermark.is_spread)..epoch + MAPS_AHEAD;
         if self.place(FIRST_SHARD).is_some()
             && sequence.is_wanted
-            && eras.contains(&stretch.era)
-            && let Some(stream) = self.batches.post.stream(from, stretch.era)
+            && generations.contains(&stretch.generation)
+            && let Some(stream) = self.batches.post.stream(from, stretch.generation)
         {
             stream.on_stretch(stretch);
             self.is_busy |= stream.is_waiting();
@@ -110,18 +116,19 @@ impl LogShards {
         }
     }
 
-    /// Passes the letters that have come in the present era to their cores.
+    /// Passes the letters that have come in the present generation to their cores.
     #[inline(never)]
     pub(super) fn take_arrivals(&mut self, out: &mut Outbox) {
-        let (era, keyspace, mut letters) = (self.view.map.sequence.era, self.view.keyspace(), Vec::new());
+        let (generation, keyspace, mut letters) = (self.view.map.sequence.generation, self.view.keyspace(), Vec::new());
         self.batches.post.has_arrivals = false;
-        for (from, (stream, _)) in self.batches.post.streams.iter_mut().filter(|(_, it)| it.0.era == era) {
+        for (from, (stream, _)) in self.batches.post.streams.iter_mut().filter(|(_, it)| it.0.generation == generation)
+        {
             while let Some(bytes) = stream.take() {
                 letters.extend(LetterContent::read(bytes, keyspace).map(|it| (LetterRoute::Arrived(*from), it)));
             }
         }
         for (route, (to, content)) in letters {
-            self.deliver(SequenceLetter { to, awaits_log: false, era, route, content }, out);
+            self.deliver(SequenceLetter { to, awaits_log: false, generation, route, content }, out);
         }
     }
 

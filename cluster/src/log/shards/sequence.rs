@@ -1,7 +1,8 @@
-//! A core's part in [the sequence](crate::era): it commits what its watermark has passed, and tells the watermark to
-//! other cores and nodes.
+//! A core's part in [the sequence](crate::generation): it commits what its watermark has passed, and tells the
+//! watermark to other cores and nodes.
 //!
-//! Not here: running batches (`batches`), counting their parts (`watermark`), and the end of an era (`era_reports`).
+//! Not here: running batches (`batches`), counting their parts (`watermark`), and the end of a generation
+//! (`generation_reports`).
 
 use gridkv_engine::Millis;
 use gridkv_engine::hash::ShardId;
@@ -10,13 +11,13 @@ use gridkv_engine::store::Store;
 
 use super::LogShards;
 use super::turns::LentDriver;
-use crate::era::BatchNumber;
-use crate::era::letters::LetterContent;
+use crate::generation::BatchNumber;
+use crate::generation::letters::LetterContent;
 use crate::ids::Now;
 use crate::log::api::RequestRunner;
 use crate::log::context::ShardContext;
 use crate::log::shard::LoggedShard;
-use crate::map::{EraStage, Map};
+use crate::map::{GenerationStage, Map};
 use crate::outbox::Outbox;
 use crate::planted::Bug;
 
@@ -31,7 +32,7 @@ pub(super) struct SequenceBooks {
     primary_cores: PrimaryCores,
     home: Option<ShardId>,
     are_primaries_spread: bool,
-    is_era_overdue: bool,
+    is_generation_overdue: bool,
     /// As [`Map::keeps_sequence`].
     is_kept: bool,
     /// The last batch of which a snapshot may have an open part, once its walk has ended.
@@ -40,48 +41,50 @@ pub(super) struct SequenceBooks {
 
 impl LogShards {
     /// Follows the map that the core has just adopted.
-    pub(super) fn follow_era(&mut self, now: Millis) {
+    pub(super) fn follow_generation(&mut self, now: Millis) {
         let (sequence, was_open) = (self.view.map.sequence, self.core.watermark.is_open());
         let (map, is_spread) = (&self.view.map, !self.view.map.gathers_primaries());
         let has_siblings = self.view.owned.len() < map.placements.len();
-        let (name, lead) = (self.name_in_era().filter(|_| has_siblings || is_spread), map.lead_shard());
+        let (name, lead) = (self.name_in_generation().filter(|_| has_siblings || is_spread), map.lead_shard());
         self.core.watermark.on_map(sequence, name.map(|name| (name, lead)), is_spread);
         self.core.watermark.on_left_out(&map.left_out);
         self.batches.caution.on_map(now, self.core.limits.caution_ms);
         if self.core.watermark.is_spread && name == Some(lead.0) {
-            self.era_reporter.led_era = sequence.era;
+            self.generation_reporter.led_generation = sequence.generation;
         }
         (self.sequence.primary_cores, self.sequence.are_primaries_spread) = (map.primary_cores(), is_spread);
         let copies = |shard| self.view.map.placement(ShardId(shard)).replicas.iter().filter(|it| !it.filling).count();
         self.sequence.has_lone_copies = self.view.owned.clone().any(|shard| copies(shard) < 2);
         self.sequence.is_kept = self.view.map.keeps_sequence();
         if !self.sequence.is_kept {
-            self.core.batch.awaits_era_until = 0;
-        } else if was_open && sequence.stage != EraStage::Open {
+            self.core.batch.awaits_generation_until = 0;
+        } else if was_open && sequence.stage != GenerationStage::Open {
             // A request that has waited in vain needs the other half for another way.
-            self.core.batch.awaits_era_until = now + self.core.limits.timeout_ms / 2;
+            self.core.batch.awaits_generation_until = now + self.core.limits.timeout_ms / 2;
         }
-        self.check_era_overdue(now);
+        self.check_generation_overdue(now);
     }
 
-    fn check_era_overdue(&mut self, now: Millis) {
+    fn check_generation_overdue(&mut self, now: Millis) {
         let is_ending = self.view.map.sequence.is_ending();
-        self.sequence.is_era_overdue = is_ending && now >= self.core.batch.awaits_era_until;
-        self.is_busy |= is_ending && !self.sequence.is_era_overdue;
+        self.sequence.is_generation_overdue = is_ending && now >= self.core.batch.awaits_generation_until;
+        self.is_busy |= is_ending && !self.sequence.is_generation_overdue;
     }
 
-    /// Whether requests no longer wait for the next era. They must then take another way at once: a refusal needs a
-    /// record in the shard that admits them, and that shard may wait for the cut.
+    /// Whether requests no longer wait for the next generation. They must then take another way at once: a refusal
+    /// needs a record in the shard that admits them, and that shard may wait for the cut.
     #[inline]
-    pub fn is_era_overdue(&self) -> bool {
-        self.sequence.is_era_overdue
+    pub fn is_generation_overdue(&self) -> bool {
+        self.sequence.is_generation_overdue
     }
 
     /// Commits the batches that the cut of the next map lets take effect. Call it before that map begins new terms: a
     /// long reply that waits for such a batch would be lost with its term, although nothing has failed.
     pub(super) fn commit_until_cut(&mut self, now: Now, store: &mut Store, next: &Map, out: &mut Outbox) {
-        let (EraStage::Cut(number), era) = (next.sequence.stage, next.sequence.era) else { return };
-        if next.member(self.view.me).is_some() && self.core.watermark.on_cut(BatchNumber { era, number }) {
+        let (GenerationStage::Cut(number), generation) = (next.sequence.stage, next.sequence.generation) else {
+            return;
+        };
+        if next.member(self.view.me).is_some() && self.core.watermark.on_cut(BatchNumber { generation, number }) {
             for at in 0..self.shards.len() {
                 let (shard, mut cx) = lend!(self, at, now, store, out);
                 shard.on_cut(&mut cx, &mut self.requests);
@@ -89,8 +92,8 @@ impl LogShards {
         }
     }
 
-    /// The shard by which a lead knows this core: its first one, or in a spread era the first of its primaries.
-    pub(super) fn name_in_era(&self) -> Option<u16> {
+    /// The shard by which a lead knows this core: its first one, or in a spread generation the first of its primaries.
+    pub(super) fn name_in_generation(&self) -> Option<u16> {
         let (map, is_gathered) = (&self.view.map, self.view.map.gathers_primaries());
         let is_own = |shard| map.placement(shard).primary == self.view.me && map.left_out(shard).is_none();
         self.view.owned.clone().find(|shard| is_gathered || is_own(ShardId(*shard)))
@@ -108,7 +111,7 @@ impl LogShards {
         self.sequence.are_primaries_spread
     }
 
-    /// The batches that this core has begun in the present era, if that is spread.
+    /// The batches that this core has begun in the present generation, if that is spread.
     #[inline]
     pub fn spread_batches(&self) -> u64 {
         if self.core.watermark.is_spread { self.batches.lead.begun } else { 0 }
@@ -134,13 +137,13 @@ impl LogShards {
     /// Call it after the sections of a message, and after the work of a turn.
     #[inline(always)]
     pub(super) fn attend_sequence(&mut self, driver: &mut LentDriver<'_, impl RequestRunner>, is_turn: bool) {
-        if self.core.watermark.sequence.stage != EraStage::Over || self.batches.is_due {
-            self.attend_era(driver, is_turn);
+        if self.core.watermark.sequence.stage != GenerationStage::Over || self.batches.is_due {
+            self.attend_generation(driver, is_turn);
         }
     }
 
     #[inline(never)]
-    fn attend_era(&mut self, driver: &mut LentDriver<'_, impl RequestRunner>, is_turn: bool) {
+    fn attend_generation(&mut self, driver: &mut LentDriver<'_, impl RequestRunner>, is_turn: bool) {
         let has_primaries = self.view.map.sequencer() == Some(self.view.me) || self.core.watermark.is_spread;
         if is_turn {
             if let Some(held) = self.core.watermark.take_held() {
@@ -172,7 +175,7 @@ impl LogShards {
             self.batches.is_due |= !is_turn && self.batches.is_waiting();
         }
         self.report_miss(driver.now.mono, driver.out);
-        self.report_era(driver.now, driver.store, driver.out);
+        self.report_generation(driver.now, driver.store, driver.out);
     }
 
     /// Goes on with all that no input may wake.
@@ -181,18 +184,18 @@ impl LogShards {
         self.batches.is_due |= self.batches.is_waiting();
         self.is_busy |= self.batches.is_waiting();
         self.core.watermark.on_tick();
-        self.check_era_overdue(now.mono);
+        self.check_generation_overdue(now.mono);
         self.on_post_tick(now.mono);
         self.report_stall(now.mono, out);
         self.report_miss(now.mono, out);
         self.report_returns(now, store, out);
-        self.report_era(now, store, out);
+        self.report_generation(now, store, out);
     }
 
     /// Whether a snapshot may end whose walk is over: all parts that it may have are committed or undone. The journal
     /// then gets notes that say so, and the snapshot must not count without them.
     pub fn settle_snapshot(&mut self, store: &mut Store) -> bool {
-        if self.view.map.sequence.era == 0 || self.core.planted.has(Bug::SnapshotHasOpenParts) {
+        if self.view.map.sequence.generation == 0 || self.core.planted.has(Bug::SnapshotHasOpenParts) {
             return true;
         }
         let shown = self.shards.iter().flat_map(|LoggedShard { copy, .. }| {

@@ -3,8 +3,8 @@
 use gridkv_engine::evict::EvictionPolicy;
 
 use super::*;
-use crate::era::SequenceLetter;
-use crate::era::letters::LetterContent;
+use crate::generation::SequenceLetter;
+use crate::generation::letters::LetterContent;
 use crate::ids::LogPosition;
 use crate::log::parts::ReplyHead;
 use crate::log::record::{LogRecord, RecordKind};
@@ -206,10 +206,10 @@ fn a_lead_without_a_map_keeps_the_letters_of_cores_that_have_one() {
     let mut lead = Replication::new(0..32, log.view().map.clone(), Default::default(), Planted::default());
     let content = LetterContent::Admitted(Vec::new());
     lead.on_letter(SequenceLetter {
-        route: crate::era::letters::LetterRoute::Within,
+        route: crate::generation::letters::LetterRoute::Within,
         to: ShardId(0),
         awaits_log: false,
-        era: 1,
+        generation: 1,
         content,
     });
     lead.on_map(now, store, log.view().map.clone(), NodeNo(1), &mut Outbox::new());

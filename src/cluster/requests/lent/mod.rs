@@ -1,5 +1,6 @@
-//! The driver's side of a sequencer's batch [on lent keys](gridkv_cluster::era::LentRound): scripts, transactions and
-//! runs that use the keys of several cores at once. The lead runs them one after the other, in one scratch store.
+//! The driver's side of a sequencer's batch [on lent keys](gridkv_cluster::generation::LentRound): scripts,
+//! transactions and runs that use the keys of several cores at once. The lead runs them one after the other, in one
+//! scratch store.
 //!
 //! ```text
 //!   the named keys ─▶ a try ─┬─ it has missed keys ─▶ wish those, too …
@@ -24,7 +25,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::{Duration, Instant};
 
-use gridkv_cluster::era::{KeyWish, LentChanges, LentEnd, LentReply, LentRound, LoanRemarks, PieceRefusal};
+use gridkv_cluster::generation::{KeyWish, LentChanges, LentEnd, LentReply, LentRound, LoanRemarks, PieceRefusal};
 use gridkv_cluster::log::RequestRun;
 use gridkv_engine::Millis;
 use gridkv_engine::coding::take_field;

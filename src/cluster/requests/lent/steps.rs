@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use gridkv_cluster::era::{KeyWish, LentRound};
+use gridkv_cluster::generation::{KeyWish, LentRound};
 use gridkv_engine::command::{AtomicRole, script_keys};
 use gridkv_net::request::packed::{Transaction, Watched, WatchedState, fields};
 

@@ -4,7 +4,7 @@
 
 use std::time::Instant;
 
-use gridkv_cluster::era::{LentReply, LentRound, PieceRefusal};
+use gridkv_cluster::generation::{LentReply, LentRound, PieceRefusal};
 use gridkv_cluster::log::UsedShards;
 use gridkv_cluster::planted::Planted;
 use gridkv_cluster::spanning::moving::is_below_floor;

@@ -10,7 +10,7 @@
 //!
 //! Requests, answers and that end are as in [`encoding`]. An error may take the place of the whole reply.
 
-use gridkv_cluster::era::PieceRefusal;
+use gridkv_cluster::generation::PieceRefusal;
 use gridkv_engine::coding::{take_field, take_u32};
 use gridkv_net::frame::{Frame, ReplyStatus};
 use gridkv_net::request::RemoteAnswer;

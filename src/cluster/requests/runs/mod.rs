@@ -1,4 +1,5 @@
-//! A run of a connection or of the application, in a cluster with [a sequencer](gridkv_cluster::era): one request.
+//! A run of a connection or of the application, in a cluster with [a sequencer](gridkv_cluster::generation): one
+//! request.
 //!
 //! ```text
 //!   session ── frames ──┬─ only reads ─▶ this core's copies, after an echo ─┬─▶ a reply for each request
@@ -29,7 +30,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use gridkv_cluster::era::{PieceRefusal, PieceReplies, push_piece};
+use gridkv_cluster::generation::{PieceRefusal, PieceReplies, push_piece};
 use gridkv_cluster::log::{CopyRead, CopyVerdict, LogRequest, LogShards, RequestError, RequestKind};
 use gridkv_cluster::quorum::Level;
 use gridkv_engine::command::{self, CommandId};

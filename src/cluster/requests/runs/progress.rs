@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use gridkv_cluster::era::{PieceEnd, PieceRefusal};
+use gridkv_cluster::generation::{PieceEnd, PieceRefusal};
 use gridkv_engine::Millis;
 use gridkv_engine::command::{Flags, Property, Route, Spec, blocking};
 use gridkv_engine::hash::KeyHash;

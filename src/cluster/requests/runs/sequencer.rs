@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use gridkv_cluster::era::{PieceEnd, PieceRefusal};
+use gridkv_cluster::generation::{PieceEnd, PieceRefusal};
 use gridkv_cluster::log::UsedShards;
 use gridkv_engine::command::{AtomicRole, Spec};
 use gridkv_engine::hash::{KeyHash, ShardId};
@@ -105,7 +105,7 @@ impl SequencerPlace<'_> {
                 let request = request.filter(is_sound).ok_or(MALFORMED)?;
                 each_key(&request, &mut |key| {
                     let (hash, store) = (runner.store.locate(key), &mut *runner.store);
-                    // It may have been divided for an era with other primaries.
+                    // It may have been divided for a generation with other primaries.
                     is_contended |= !shards.allow(store.keyspace().shard(hash)) || {
                         store.entries().prefetch_place(hash);
                         is_in_the_way(store, layout, (hash, key))

@@ -6,7 +6,7 @@
 
 use std::cell::RefCell;
 
-use gridkv_cluster::era::{LentChanges, LentEnd, LentRound, PieceEnd};
+use gridkv_cluster::generation::{LentChanges, LentEnd, LentRound, PieceEnd};
 use gridkv_cluster::ids::NodeNo;
 use gridkv_cluster::log::{
     DiskRoom, DiskShortage, KEPT_REPLY, RequestError, RequestKind, RequestRun, RequestRunner, UsedShards,

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use gridkv_cluster::era::{KeyWish, LentChanges, LentEnd, LentRound, PieceRefusal};
+use gridkv_cluster::generation::{KeyWish, LentChanges, LentEnd, LentRound, PieceRefusal};
 use gridkv_cluster::spanning::moving::is_below_floor;
 use gridkv_engine::backend::Registry;
 use gridkv_engine::store::{Store, StoreConfig};

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use gridkv_cluster::era::{PieceEnd, PieceRefusal};
+use gridkv_cluster::generation::{PieceEnd, PieceRefusal};
 use gridkv_cluster::ids::LogPosition;
 use gridkv_cluster::log::{RequestError, RequestRun, UsedShards};
 use gridkv_cluster::map::Map;

@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Poll;
 
-use gridkv_cluster::era::{PieceReplies, push_piece};
+use gridkv_cluster::generation::{PieceReplies, push_piece};
 use gridkv_cluster::ids::NodeNo;
 use gridkv_cluster::log::{CopyRead, RequestKind};
 use gridkv_cluster::map::{HIGHEST_VERSION, Map};

@@ -199,21 +199,21 @@ impl Options {
     /// The same world with transactions, most of which go to a sequencer. Its nodes have every shard, but for a
     /// further one that may join.
     pub fn with_sequence(self) -> Options {
-        self.with_eras(false)
+        self.with_generations(false)
     }
 
     /// The same with more nodes than copies, at least for a while.
     pub fn with_spread_sequence(self) -> Options {
-        self.with_eras(true)
+        self.with_generations(true)
     }
 
-    fn with_eras(mut self, may_spread: bool) -> Options {
+    fn with_generations(mut self, may_spread: bool) -> Options {
         let r = &mut Random::new(self.seed, SEQUENCE);
         let Some(log) = &mut self.log else { return self };
         let Some(lists) = log.lists.take() else { return self };
         let (clients, think_ms) = (r.within(4, 10) as usize, *r.pick(&[2, 10, 30]));
         log.lists = Some(ListOptions { sequenced: *r.pick(&[700, 1000, 1000]), clients, think_ms, ..lists });
-        // The operator's choices of primaries leave little time for eras.
+        // The operator's choices of primaries leave little time for generations.
         log.meddle_ms = if log.meddle_ms > 0 { log.meddle_ms.max(500) } else { 0 };
         // Misses without a pause would keep a calm world from coming to rest.
         let caution_ms = *r.pick(&[0, 5, 100, 10_000]);
@@ -236,8 +236,8 @@ impl Options {
         if r.chance(500) { options.with_faults_in_batches(r, may_spread) } else { options }
     }
 
-    /// The same world with only faults that each need several things to happen within one batch. Nothing else ends an
-    /// era or holds up a batch, and no node is given up.
+    /// The same world with only faults that each need several things to happen within one batch. Nothing else ends a
+    /// generation or holds up a batch, and no node is given up.
     fn with_aimed_faults(mut self, r: &mut Random, may_spread: bool) -> Options {
         (self.faults, self.loss, self.outlier, self.delay_us) = (Vec::new(), 0, false, self.delay_us.min(1000));
         (self.replace_after_ms, self.map_ms) = (15_000, self.map_ms.min(100));
@@ -268,7 +268,7 @@ impl Options {
         self
     }
 
-    /// Few other faults are left, so that there are eras.
+    /// Few other faults are left, so that there are generations.
     fn with_faults_in_batches(mut self, r: &mut Random, may_spread: bool) -> Options {
         let kept = *r.pick(&[0, 200, 500]);
         self.faults.retain(|_| r.chance(kept));

@@ -11,10 +11,10 @@ const USUAL: u64 = 99;
 const LEADERLESS_LENGTH: u64 = 4;
 
 impl Options {
-    /// Draws a world of any common kind. Three in four have the default settings, with gathered or spread eras.
+    /// Draws a world of any common kind. Three in four have the default settings, with gathered or spread generations.
     pub fn usual(seed: u64, seconds: u64) -> Options {
         let r = &mut Random::new(seed, USUAL);
-        let with_eras = match r.chance(500) {
+        let with_generations = match r.chance(500) {
             true => Options::with_sequence,
             false => Options::with_spread_sequence,
         };
@@ -22,9 +22,9 @@ impl Options {
             0 => Options::draw(seed, LEADERLESS_LENGTH * seconds),
             1 => Options::of_log_on_disk(seed, seconds),
             2 => Options::of_log(seed, seconds).with_transactions(),
-            3 => with_eras(Options::of_log(seed, seconds).with_transactions()).with_leases(),
-            4 => with_eras(Options::of_log_on_disk(seed, seconds).with_transactions()),
-            _ => with_eras(Options::of_default_cluster(seed, seconds).with_transactions()),
+            3 => with_generations(Options::of_log(seed, seconds).with_transactions()).with_leases(),
+            4 => with_generations(Options::of_log_on_disk(seed, seconds).with_transactions()),
+            _ => with_generations(Options::of_default_cluster(seed, seconds).with_transactions()),
         }
     }
 
@@ -46,8 +46,8 @@ mod tests {
         let all = Vec::from_iter((1..=200).map(|seed| Options::usual(seed, 15)));
         let count = |has: &dyn Fn(&Options) -> bool| all.iter().filter(|it| has(it)).count();
         let is_default = |it: &Options| {
-            let has_eras = it.log.iter().flat_map(|log| &log.lists).any(|lists| lists.sequenced > 0);
-            has_eras && it.quorums.n == 3 && it.disks().is_some_and(|disks| disks.interval_ms.is_none())
+            let has_generations = it.log.iter().flat_map(|log| &log.lists).any(|lists| lists.sequenced > 0);
+            has_generations && it.quorums.n == 3 && it.disks().is_some_and(|disks| disks.interval_ms.is_none())
         };
         assert!(count(&is_default) > 130);
         assert!(count(&|it| is_default(it) && it.nodes == 3) > 40 && count(&|it| is_default(it) && it.nodes > 3) > 40);

@@ -180,10 +180,10 @@ pub struct Stats {
     pub ended: [u64; 3],
     /// The same for transactions on lists.
     pub transactions: [u64; 3],
-    /// Transactions that a sequencer has answered, eras, and cuts.
+    /// Transactions that a sequencer has answered, generations, and cuts.
     pub sequenced: [u64; 3],
-    /// Eras that have ended without some shard.
-    pub eras_without_shards: u64,
+    /// Generations that have ended without some shard.
+    pub generations_without_shards: u64,
     /// Keys that have followed a rule to another name, moves that have ended, and walks that were judged.
     pub moves: [u64; 3],
     /// Reads right after an answer that a lease has served: on a core, and in the cache of a thread.
@@ -609,7 +609,8 @@ impl World {
             state.out.clear_sends();
             let (done, filled, wanted) = (state.out.take_done(), state.out.take_filled(), state.out.take_wanted());
             let (doubts, hand_over) = (state.out.take_doubts(), state.out.take_hand_over());
-            let (era_report, letters) = (state.out.take_era_report(), Vec::from_iter(state.out.take_letters()));
+            let (generation_report, letters) =
+                (state.out.take_generation_report(), Vec::from_iter(state.out.take_letters()));
             let (no, boot) = (self.number(node, core), self.nodes[node].boot);
             for (Send { to, shard, class, .. }, bytes) in sends {
                 // As in the node, a request to a primary waits for no disk.
@@ -629,8 +630,8 @@ impl World {
             if let Some((leader, report)) = hand_over {
                 self.note(node, MS / 2, planes::Note::HandedOver(leader, report));
             }
-            if let Some(report) = era_report {
-                self.note(node, MS / 2, planes::Note::Era(report));
+            if let Some(report) = generation_report {
+                self.note(node, MS / 2, planes::Note::Generation(report));
             }
             let filled = match self.has_planes() {
                 true => self.tell_plane(node, filled, wanted),

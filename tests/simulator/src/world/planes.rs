@@ -28,7 +28,7 @@ use crate::history::Rule;
 use crate::node::Core;
 use crate::plane::{Disk, Job, Plane, address, index_of, no_map};
 use gridkv_cluster::control::{ClusterEvent, Control, ControlOutput, CoreReady};
-use gridkv_cluster::era::EraReport;
+use gridkv_cluster::generation::GenerationReport;
 use gridkv_cluster::hand_over::{HandOverOrder, HandOverReport};
 use gridkv_cluster::ids::{NodeId, NodeNo};
 use gridkv_cluster::map::{Map, MapChange, Member, Standing};
@@ -86,8 +86,8 @@ pub(super) enum Note {
     HandOver(usize, NodeNo, HandOverOrder),
     /// The report of a core, for that leader.
     HandedOver(NodeNo, HandOverReport),
-    /// The report of a core on an era that is ending.
-    Era(Box<EraReport>),
+    /// The report of a core on a generation that is ending.
+    Generation(Box<GenerationReport>),
 }
 
 /// The data on the voters' disks.
@@ -239,7 +239,7 @@ impl World {
             Note::Doubts(doubts) => doubts.into_iter().for_each(|d| plane.control.on_doubt(now, d, &mut plane.out)),
             Note::Answered => plane.control.on_answered(&mut plane.out),
             Note::HandedOver(leader, report) => plane.control.on_handed_over(leader, report, &mut plane.out),
-            Note::Era(report) => plane.control.on_era_report(*report, &mut plane.out),
+            Note::Generation(report) => plane.control.on_generation_report(*report, &mut plane.out),
             Note::HandOver(core, leader, order) => {
                 self.log.renewed_at.insert(node, time);
                 let Core { shards, out, .. } = &mut self.nodes[node].cores[core];

@@ -270,7 +270,7 @@ impl World {
                     (*needs, driver.disk.wants_synced) = (files.log.end(), files.log.end());
                 }
             }
-            Some(snapshot) if !snapshot.is_settled && log.view().map.sequence.era > 0 => {
+            Some(snapshot) if !snapshot.is_settled && log.view().map.sequence.generation > 0 => {
                 snapshot.is_settled = log.settle_snapshot(store);
                 self.keep_journal(node, core);
                 let end = self.nodes[node].files[core].log.end();

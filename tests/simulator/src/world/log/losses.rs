@@ -12,8 +12,8 @@
 //! A filling copy is part of such a majority. So is one in a full sync, if a power cut or a bad disk has left no
 //! sound copy.
 //!
-//! After a count in an era, its cut may count one in each shard whose parts it drops. That takes back no more than the
-//! earlier ones may. An era has no cut if most copies of a shard are gone, or after a fork.
+//! After a count in a generation, its cut may count one in each shard whose parts it drops. That takes back no more
+//! than the earlier ones may. A generation has no cut if most copies of a shard are gone, or after a fork.
 //!
 //! All answers before a count must agree with each other. So a loss that is not counted is a violation.
 
@@ -23,7 +23,7 @@ use std::ops::Range;
 
 use gridkv_cluster::ids::NodeNo;
 use gridkv_cluster::log::RequestKind;
-use gridkv_cluster::map::{EraStage, Map, Replica, Standing};
+use gridkv_cluster::map::{GenerationStage, Map, Replica, Standing};
 use gridkv_engine::hash::ShardId;
 
 use crate::history::{Rule, Violation};
@@ -68,9 +68,9 @@ pub(super) struct CopyFlaws {
     /// By shard: when its term began.
     term_began: BTreeMap<u16, u64>,
     allowed: BTreeMap<u16, Vec<AllowedLoss>>,
-    /// The last era in which a loss was counted, and from when on its losses may take answers back.
-    lossy_era: Option<(u64, Option<u64>)>,
-    /// When the last loss was counted that leaves an era without a cut.
+    /// The last generation in which a loss was counted, and from when on its losses may take answers back.
+    lossy_generation: Option<(u64, Option<u64>)>,
+    /// When the last loss was counted that leaves a generation without a cut.
     pub(super) last_without_cut: Option<u64>,
 }
 
@@ -123,9 +123,11 @@ impl World {
             if after.losses == before.losses {
                 continue;
             }
-            let (era, is_cut) = (former.sequence.era, matches!(map.sequence.stage, EraStage::Cut(_)));
-            let in_era = self.log.flaws.lossy_era.filter(|(lossy, _)| *lossy == era).map(|(_, from)| from);
-            if let Some(from) = in_era.filter(|_| former.sequence.stage == EraStage::Closed && is_cut) {
+            let (generation, is_cut) =
+                (former.sequence.generation, matches!(map.sequence.stage, GenerationStage::Cut(_)));
+            let in_generation =
+                self.log.flaws.lossy_generation.filter(|(lossy, _)| *lossy == generation).map(|(_, from)| from);
+            if let Some(from) = in_generation.filter(|_| former.sequence.stage == GenerationStage::Closed && is_cut) {
                 let loss = from.map(|from| AllowedLoss { from, at: self.time, term: after.term() });
                 self.log.flaws.allowed.entry(shard).or_default().extend(loss);
                 continue;
@@ -141,7 +143,7 @@ impl World {
             };
             let mut copies: Vec<Vec<CopyHarm>> = before.replicas.iter().map(harms).collect();
             let gone = copies.iter().filter(|harms| harms.contains(&CopyHarm::Absent)).count();
-            let awaits_cut = matches!(former.sequence.stage, EraStage::Open | EraStage::Closed);
+            let awaits_cut = matches!(former.sequence.stage, GenerationStage::Open | GenerationStage::Closed);
             let has_forked = map.epoch > former.epoch + 1 || map.lineage.reunions != former.lineage.reunions;
             if has_forked || awaits_cut && 2 * gone > copies.len() && former.left_out(ShardId(shard)).is_none() {
                 self.log.flaws.last_without_cut = Some(self.time);
@@ -176,7 +178,8 @@ impl World {
             let from = copies.iter().flatten().filter_map(|&harm| lost_from(harm)).min();
             let from = from.filter(|_| are_enough(&|harm| lost_from(harm).is_some()));
             if former.left_out(ShardId(shard)).is_none() {
-                self.log.flaws.lossy_era = Some((era, in_era.flatten().into_iter().chain(from).min()));
+                self.log.flaws.lossy_generation =
+                    Some((generation, in_generation.flatten().into_iter().chain(from).min()));
             }
             self.stats.losses[usize::from(from.is_some())] += 1;
             if let Some(from) = from {

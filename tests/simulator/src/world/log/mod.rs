@@ -52,7 +52,7 @@ mod troubles;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use gridkv_cluster::era::SequenceLetter;
+use gridkv_cluster::generation::SequenceLetter;
 use gridkv_cluster::ids::{NodeId, NodeNo, Now};
 use gridkv_cluster::log::LogShards;
 use gridkv_cluster::map::{Map, Placement};

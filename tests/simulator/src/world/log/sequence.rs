@@ -4,7 +4,7 @@
 //! copies:
 //!
 //! - When a batch is answered, a majority has had all that each piece has written or seen.
-//! - When an era ends after a cut, a majority has had the term that drops the later parts.
+//! - When a generation ends after a cut, a majority has had the term that drops the later parts.
 //! - The same holds when a shard that was left out takes part again.
 //! - Each whole copy knows the last batch of which it has committed a part.
 
@@ -12,10 +12,10 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use gridkv_cluster::era::PieceReplies;
+use gridkv_cluster::generation::PieceReplies;
 use gridkv_cluster::ids::{LogPosition, NodeNo};
 use gridkv_cluster::log::CopyState;
-use gridkv_cluster::map::{EraStage, Map};
+use gridkv_cluster::map::{GenerationStage, Map};
 use gridkv_engine::Millis;
 use gridkv_engine::hash::ShardId;
 
@@ -41,7 +41,7 @@ pub(super) struct SequenceWatch {
     committed: BTreeMap<u16, ((u64, u64), LogPosition)>,
     /// The epoch of the newest map that a core has adopted.
     epoch: u64,
-    /// The map that has chosen the cut of an era that has not ended.
+    /// The map that has chosen the cut of a generation that has not ended.
     cut: Option<Arc<Map>>,
 }
 
@@ -84,7 +84,7 @@ impl World {
         if map.epoch > self.log.sequence.epoch {
             self.log.sequence.epoch = map.epoch;
             self.judge_returns(&map);
-            self.judge_end_of_era(map);
+            self.judge_end_of_generation(map);
         }
     }
 
@@ -102,7 +102,7 @@ impl World {
         let first = self.random.below(copies.len().max(1) as u64) as usize;
         copies.rotate_left(first);
         copies.truncate(placement.replicas.len().div_ceil(2));
-        // Then the era must stay without a cut.
+        // Then the generation must stay without a cut.
         copies.extend(map.sequencer().filter(|_| self.random.chance(300)));
         self.pause_lives(&copies, after_us, ms);
     }
@@ -145,14 +145,15 @@ impl World {
 
     fn judge_last_batch(&mut self, shard: u16, copy: CopyState, map: &Map) {
         let known = self.log.sequence.committed.entry(shard).or_default();
-        let (batch @ (era, _), since) = *known;
+        let (batch @ (generation, _), since) = *known;
         if copy.is_serving && copy.last_batch > batch {
             *known = (copy.last_batch, copy.commit);
         }
         // A later term may have lost it with all its copies.
         let has_it = copy.commit.term == since.term && copy.commit >= since;
         // Only the choice of a cut needs it.
-        let matters = era == map.sequence.era && matches!(map.sequence.stage, EraStage::Open | EraStage::Closed);
+        let matters = generation == map.sequence.generation
+            && matches!(map.sequence.stage, GenerationStage::Open | GenerationStage::Closed);
         if matters && copy.is_whole && !copy.is_returning && has_it && copy.last_batch < batch {
             let what = format!(
                 "a copy of shard {shard} has committed {:?}, and knows nothing of batch {batch:?}",
@@ -174,10 +175,10 @@ impl World {
     }
 
     /// `map` is the newest one that a core has adopted.
-    fn judge_end_of_era(&mut self, map: Arc<Map>) {
-        let is_cut = matches!(map.sequence.stage, EraStage::Cut(_));
-        let ended = self.log.sequence.cut.take_if(|cut| !is_cut || cut.sequence.era != map.sequence.era);
-        // A takeover skips epochs, and ends an era at any stage.
+    fn judge_end_of_generation(&mut self, map: Arc<Map>) {
+        let is_cut = matches!(map.sequence.stage, GenerationStage::Cut(_));
+        let ended = self.log.sequence.cut.take_if(|cut| !is_cut || cut.sequence.generation != map.sequence.generation);
+        // A takeover skips epochs, and ends a generation at any stage.
         if let Some(cut) = ended.filter(|cut| (cut.epoch..map.epoch).all(|epoch| self.maps.contains_key(&epoch))) {
             let shards = self.list_options().map(|options| options.shards.clone()).unwrap_or_default();
             let is_cut = |shard: &ShardId| cut.placement(*shard).primary_epoch == cut.epoch;
@@ -189,7 +190,9 @@ impl World {
                 self.demand_majority("an era has ended", PiecePlace { shard, position, epoch: cut.epoch });
             }
         }
-        if is_cut && self.maps.get(&(map.epoch - 1)).is_some_and(|before| before.sequence.stage == EraStage::Closed) {
+        if is_cut
+            && self.maps.get(&(map.epoch - 1)).is_some_and(|before| before.sequence.stage == GenerationStage::Closed)
+        {
             self.log.sequence.cut = Some(map);
         }
     }

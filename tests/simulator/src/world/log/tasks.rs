@@ -10,7 +10,7 @@ use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
 use gridkv_cluster::log::{CopyRead, CopyVerdict, LogRequest, RequestError, RequestKind};
-use gridkv_cluster::map::EraStage;
+use gridkv_cluster::map::GenerationStage;
 use gridkv_cluster::quorum::Level;
 use gridkv_cluster::spanning::coordinator::{self, StepError};
 use gridkv_engine::Millis;
@@ -490,7 +490,7 @@ impl World {
             _ => u64::MAX,
         };
         let shard_of = |(list, _): &(usize, bool)| cells.keyspace.shard(cells.keyspace.locate(&cells.keys[*list])).0;
-        // A loss may end an era without a cut, so any batch that was open may lack a part.
+        // A loss may end a generation without a cut, so any batch that was open may lack a part.
         let is_used = |shard: u16| {
             self.has_moves() || wish.strays || wish.is_sequenced || wish.lists.iter().any(|it| shard_of(it) == shard)
         };
@@ -510,14 +510,18 @@ impl World {
     /// applied. All others must be whole, and all appends in one order.
     pub(super) fn judge_lists(&mut self) -> Option<Violation> {
         self.stats.moves = self.log.lists.layouts.borrow().counts;
-        let eras = |is_meant: fn(EraStage) -> bool| {
+        let generations = |is_meant: fn(GenerationStage) -> bool| {
             let sequences = self.maps.values().map(|map| map.sequence).filter(|it| is_meant(it.stage));
-            BTreeSet::from_iter(sequences.map(|it| it.era)).len() as u64
+            BTreeSet::from_iter(sequences.map(|it| it.generation)).len() as u64
         };
         let left_out = self.maps.values().flat_map(|map| &map.left_out);
-        self.stats.eras_without_shards = BTreeSet::from_iter(left_out.map(|it| it.era)).len() as u64;
+        self.stats.generations_without_shards = BTreeSet::from_iter(left_out.map(|it| it.generation)).len() as u64;
         let done = self.log.lists.cells.borrow().sequenced;
-        self.stats.sequenced = [done, eras(|it| it == EraStage::Open), eras(|it| matches!(it, EraStage::Cut(_)))];
+        self.stats.sequenced = [
+            done,
+            generations(|it| it == GenerationStage::Open),
+            generations(|it| matches!(it, GenerationStage::Cut(_))),
+        ];
         self.list_options().filter(|_| self.log.rests)?;
         let entries = self.list_entries()?;
         let misplaced = if self.has_moves() { self.judge_moves(&entries) } else { self.judge_marks() };

@@ -93,9 +93,9 @@ impl LetterContent {
                     out.extend(weight.to_le_bytes());
                 });
             }
-            LetterContent::Watermark(BatchNumber { era, number }) => {
+            LetterContent::Watermark(BatchNumber { generation, number }) => {
                 out.push(WATERMARK);
-                out.extend([era, number].map(|it| it.to_le_bytes()).as_flattened());
+                out.extend([generation, number].map(|it| it.to_le_bytes()).as_flattened());
             }
         }
     }
@@ -154,7 +154,9 @@ impl LetterContent {
                 watermark: take_batch(from)?,
                 weights: take_list(from, |from| Some((take_batch(from)?, take_u32(from)?)))?,
             }),
-            WATERMARK => LetterContent::Watermark(BatchNumber { era: take_u64(from)?, number: take_batch(from)? }),
+            WATERMARK => {
+                LetterContent::Watermark(BatchNumber { generation: take_u64(from)?, number: take_batch(from)? })
+            }
             _ => return None,
         };
         from.is_empty().then_some((to, content))
@@ -290,7 +292,8 @@ mod tests {
     }
 
     fn samples() -> Vec<LetterContent> {
-        let (batch, name, mut bytes) = (BatchNumber { era: 1, number: 2 }, TicketName { origin: 3, number: 4 }, vec![]);
+        let (batch, name, mut bytes) =
+            (BatchNumber { generation: 1, number: 2 }, TicketName { origin: 3, number: 4 }, vec![]);
         JournalChange::Remove { key: b"key" }.write(&mut bytes);
         let entries = LentEntry::read_all(&[&bytes[..], &[0]].concat(), KEYSPACE, false).unwrap();
         let remarks = LoanRemarks { has_passed: true, publisher: Some(name) };

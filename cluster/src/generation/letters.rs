@@ -10,10 +10,10 @@
 //! After a [speculative](super::caution) order a core writes its parts at once, and gets no verdict. A batch
 //! [on lent keys](super::lent) has `Borrow` and `Loan` in the place of `Order` and `Report`.
 //!
-//! The *lead* is the core of the first shard that is not left out. No letter is lost while its era is open. Those of
-//! one core to another keep their order, except that others may pass one which [awaits the
-//! log](SequenceLetter::awaits_log). Only in a *spread* era, whose primaries are on several nodes, do letters leave
-//! their node.
+//! The *lead* is the core of the first shard that is not left out. No letter is lost while its generation is open.
+//! Those of one core to another keep their order, except that others may pass one which [awaits the
+//! log](SequenceLetter::awaits_log). Only in a *spread* generation, whose primaries are on several nodes, do letters
+//! leave their node.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -33,7 +33,7 @@ pub struct SequenceLetter {
     pub to: ShardId,
     /// Whether it must wait until the journal has all earlier changes, as a message does.
     pub awaits_log: bool,
-    pub(crate) era: u64,
+    pub(crate) generation: u64,
     pub(crate) route: LetterRoute,
     pub(crate) content: LetterContent,
 }

@@ -6,7 +6,7 @@ pub(crate) const WHOLE_WEIGHT: u32 = 1 << 31;
 /// Names a batch. A later one is higher.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct BatchNumber {
-    pub(crate) era: u64,
+    pub(crate) generation: u64,
     /// From 1 on, without gaps.
     pub(crate) number: u64,
 }
@@ -21,11 +21,11 @@ pub(crate) struct PartTag {
 impl PartTag {
     pub(crate) const LEN: usize = 20;
 
-    /// The era, the number and the weight, little-endian.
+    /// The generation, the number and the weight, little-endian.
     #[inline]
     pub(crate) fn to_bytes(self) -> [u8; PartTag::LEN] {
         let mut bytes = [0; PartTag::LEN];
-        bytes[..8].copy_from_slice(&self.batch.era.to_le_bytes());
+        bytes[..8].copy_from_slice(&self.batch.generation.to_le_bytes());
         bytes[8..16].copy_from_slice(&self.batch.number.to_le_bytes());
         bytes[16..].copy_from_slice(&self.weight.to_le_bytes());
         bytes
@@ -34,9 +34,9 @@ impl PartTag {
     /// Reads the tag that these bytes begin with.
     #[inline]
     pub(crate) fn read(bytes: &[u8]) -> Option<PartTag> {
-        let (era, rest) = bytes.split_first_chunk()?;
+        let (generation, rest) = bytes.split_first_chunk()?;
         let (number, rest) = rest.split_first_chunk()?;
-        let batch = BatchNumber { era: u64::from_le_bytes(*era), number: u64::from_le_bytes(*number) };
+        let batch = BatchNumber { generation: u64::from_le_bytes(*generation), number: u64::from_le_bytes(*number) };
         Some(PartTag { batch, weight: u32::from_le_bytes(*rest.first_chunk()?) })
     }
 }

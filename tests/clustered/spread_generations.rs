@@ -139,7 +139,7 @@ fn lone_commands_runs_within_a_shard_and_unordered_connections_do_not_pass_the_s
 
 /// Other cores have written the parts for the commands behind the pop by the time that the lead hears of it.
 #[test]
-fn a_miss_costs_one_era_and_no_client_sees_it() {
+fn a_miss_costs_one_generation_and_no_client_sees_it() {
     let cluster = speculating();
     let (client, counts) = (&mut cluster.nodes[1].connect(), for_each(30, "INCR n#\n"));
     for round in 0..3 {
@@ -223,7 +223,7 @@ fn a_hot_key_follows_the_sequenced_writes_of_other_nodes() {
 
 /// Two frozen nodes have the majority of some shards, and of no voters.
 #[test]
-fn shards_without_a_quorum_are_left_out_of_a_spread_era_until_they_return() {
+fn shards_without_a_quorum_are_left_out_of_a_spread_generation_until_they_return() {
     let (cluster, sequencer, holders) = six_nodes();
     let frozen = &holders.iter().find(|nodes| !nodes.contains(&sequencer)).unwrap()[..2];
     let (node, is_done) = (other_than(&cluster, &[frozen[0], frozen[1], sequencer]), &AtomicBool::new(false));

@@ -1,4 +1,5 @@
-//! Ends an era of [the sequence](crate::era): collects the reports of the primaries, and proposes what they ask for.
+//! Ends a generation of [the sequence](crate::generation): collects the reports of the primaries, and proposes what
+//! they ask for.
 //!
 //! The reports go to the primary of the lead's shard, not to the leader. The leader may be the node that has just died,
 //! while that primary has to be alive for a report of its own. It is usually the sequencer, so a shard that cannot
@@ -12,24 +13,24 @@ use gridkv_engine::hash::ShardId;
 use super::events::ControlOutput;
 use super::life::OwnLife;
 use super::message::Body;
-use crate::era::{EraReport, PartsReport, next_step};
+use crate::generation::{GenerationReport, PartsReport, next_step};
 use crate::ids::NodeNo;
-use crate::map::{EraStage, EraStep, Map, MapChange};
+use crate::map::{GenerationStage, GenerationStep, Map, MapChange};
 use crate::planted::{Bug, Planted};
 
-/// For how long a spread era waits for the report of a shard. That is time for the usual promotion.
+/// For how long a spread generation waits for the report of a shard. That is time for the usual promotion.
 const PATIENCE_MS: Millis = 400;
 
 /// Brings the report of one of this node's cores to the node that collects them.
-pub(super) fn send_report(life: &OwnLife, report: EraReport, out: &mut ControlOutput) {
+pub(super) fn send_report(life: &OwnLife, report: GenerationReport, out: &mut ControlOutput) {
     if let Some(peer) = life.map_as_member().and_then(|map| life.address_of(map.placement(map.lead_shard()).primary)) {
-        life.send(peer, Body::EraReport(Box::new(report)), out);
+        life.send(peer, Body::GenerationReport(Box::new(report)), out);
     }
 }
 
 /// The reports that were made by the newest map.
 #[derive(Debug, Default)]
-pub(super) struct EraReports {
+pub(super) struct GenerationReports {
     /// The epoch of all reports, and when the first of them has come.
     epoch: u64,
     since: Millis,
@@ -37,38 +38,43 @@ pub(super) struct EraReports {
     reports: BTreeMap<(NodeNo, u16), PartsReport>,
 }
 
-impl EraReports {
+impl GenerationReports {
     /// Returns the step to propose, if any.
     pub(super) fn on_report(
         &mut self,
         (now, life): (Millis, &OwnLife),
-        (from, report): (NodeNo, EraReport),
+        (from, report): (NodeNo, GenerationReport),
         planted: Planted,
     ) -> Option<MapChange> {
         let map = life.map_as_member().filter(|map| map.member(from).is_some())?;
         let report = match report {
-            EraReport::Parts(report) => report,
-            EraReport::Stalled(era) => return Some(MapChange::Era { era, step: EraStep::Close }),
-            EraReport::Returned(shards) => {
-                return Some(MapChange::Era { era: map.sequence.era, step: EraStep::Readmit(shards) });
+            GenerationReport::Parts(report) => report,
+            GenerationReport::Stalled(generation) => {
+                return Some(MapChange::Generation { generation, step: GenerationStep::Close });
+            }
+            GenerationReport::Returned(shards) => {
+                return Some(MapChange::Generation {
+                    generation: map.sequence.generation,
+                    step: GenerationStep::Readmit(shards),
+                });
             }
         };
         if report.epoch < self.epoch || usize::from(report.first_shard) >= map.placements.len() {
             return None;
         } else if report.epoch > self.epoch {
-            *self = EraReports { epoch: report.epoch, since: now, reports: BTreeMap::new() };
+            *self = GenerationReports { epoch: report.epoch, since: now, reports: BTreeMap::new() };
         }
         self.reports.insert((from, report.first_shard), report);
         // Only the map of the reports says which shards take part.
         let step = (map.epoch == self.epoch).then(|| self.step(now, map, planted))??;
-        Some(MapChange::Era { era: map.sequence.era, step })
+        Some(MapChange::Generation { generation: map.sequence.generation, step })
     }
 
-    fn step(&self, now: Millis, map: &Map, planted: Planted) -> Option<EraStep> {
+    fn step(&self, now: Millis, map: &Map, planted: Planted) -> Option<GenerationStep> {
         let reported = BTreeSet::from_iter(self.reports.values().flat_map(|report| &report.shards));
         let is_missing = |shard: &u16| !reported.contains(shard) && map.left_out(ShardId(*shard)).is_none();
         let mut left_out = Vec::from_iter((0..map.placements.len() as u16).filter(is_missing));
-        let knows_cut = map.sequence.stage != EraStage::Closed
+        let knows_cut = map.sequence.stage != GenerationStage::Closed
             || self.reports.values().any(|report| report.watermark.is_some())
             || planted.has(Bug::CutWithoutLead);
         let may_go_on = map.may_leave_out() && self.since + PATIENCE_MS <= now && knows_cut;
@@ -77,9 +83,9 @@ impl EraReports {
         }
         left_out.extend(self.reports.values().flat_map(|report| &report.blocked));
         match map.sequence.stage {
-            EraStage::Closed => Some(next_step(self.reports.values(), left_out, planted)),
-            EraStage::Cut(_) => Some(EraStep::End(left_out)),
-            EraStage::Open | EraStage::Over => None,
+            GenerationStage::Closed => Some(next_step(self.reports.values(), left_out, planted)),
+            GenerationStage::Cut(_) => Some(GenerationStep::End(left_out)),
+            GenerationStage::Open | GenerationStage::Over => None,
         }
     }
 }
@@ -92,13 +98,14 @@ mod tests {
 
     #[test]
     fn a_cut_that_lacks_a_report_waits_for_the_watermark_of_the_lead() {
-        let sequence = ClusterSequence { is_wanted: true, era: 1, stage: EraStage::Closed };
+        let sequence = ClusterSequence { is_wanted: true, generation: 1, stage: GenerationStage::Closed };
         let map = Map { sequence, ..three().with_log().apply(&MapChange::Admit(candidate(4, 1))).unwrap() };
         let step = |now, watermark, planted| {
             let report = PartsReport { shards: (1..32).collect(), watermark, ..PartsReport::default() };
-            EraReports { reports: [((NodeNo(1), 0), report)].into(), ..EraReports::default() }.step(now, &map, planted)
+            GenerationReports { reports: [((NodeNo(1), 0), report)].into(), ..GenerationReports::default() }
+                .step(now, &map, planted)
         };
-        let cut = |number| Some(EraStep::Cut { number, shards: Vec::new(), left_out: vec![0] });
+        let cut = |number| Some(GenerationStep::Cut { number, shards: Vec::new(), left_out: vec![0] });
         assert_eq!(step(PATIENCE_MS - 1, Some(7), Planted::default()), None);
         assert_eq!(step(PATIENCE_MS, Some(7), Planted::default()), cut(7));
         assert_eq!(step(PATIENCE_MS, None, Planted::default()), None);

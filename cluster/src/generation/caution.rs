@@ -1,9 +1,9 @@
-//! When the lead of a spread era lets cores write their parts before they all agree.
+//! When the lead of a spread generation lets cores write their parts before they all agree.
 //!
 //! Few batches meet a refusal, and the agreement costs a round trip. So a *speculative* order has the number of its
 //! batch, and a core that refuses nothing writes its parts at once. If another core refuses an earlier command, that
-//! is a *miss*: those parts cannot be undone. The lead then leaves the batch incomplete and closes the era, whose cut
-//! drops it. That is safe, but it stops all batches for a moment.
+//! is a *miss*: those parts cannot be undone. The lead then leaves the batch incomplete and closes the generation,
+//! whose cut drops it. That is safe, but it stops all batches for a moment.
 //!
 //! So the lead is *cautious* for a while after each batch that was a miss, or would have been one. Each miss doubles
 //! that time. It is also cautious for a moment after each new map: while the control plane is busy, a miss takes long
@@ -20,7 +20,7 @@ const PARTS_AFTER_MAP: Millis = 10;
 /// Earlier misses are forgotten after so many times the least time without one.
 const FORGOTTEN_AFTER: Millis = 360;
 
-/// It outlasts eras.
+/// It outlasts generations.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct LeadCaution {
     until: Millis,

@@ -4,8 +4,8 @@
 //! until the verdict. So nobody has to foresee a refusal: a core that has run a command which another one has refused
 //! runs its pieces again, up to that command. Limits only sink, so that ends.
 //!
-//! In a spread era the orders may be [speculative](super::caution), except those for the cores of the homes. So a batch
-//! is never whole without a verdict.
+//! In a spread generation the orders may be [speculative](super::caution), except those for the cores of the homes. So
+//! a batch is never whole without a verdict.
 //!
 //! Invariants: the requests of one home leave in the order in which they have come. A batch gets a number only if each
 //! of its cores has done exactly the commands below the limits.
@@ -60,7 +60,7 @@ struct UndecidedBatch {
     rounds: u32,
 }
 
-/// It lasts for one era.
+/// It lasts for one generation.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct BatchLead {
     /// The last batch that has got a number.
@@ -73,7 +73,7 @@ pub(crate) struct BatchLead {
     pub(crate) last_bytes: usize,
     /// How many batches have begun.
     pub(crate) begun: u64,
-    /// Whether parts of a batch are written that must not take effect. No further batch begins in this era.
+    /// Whether parts of a batch are written that must not take effect. No further batch begins in this generation.
     pub(crate) has_missed: bool,
     queue: VecDeque<SequencedRequest>,
     /// At most one of these two is set.
@@ -85,8 +85,8 @@ pub(crate) struct BatchLead {
 }
 
 impl BatchLead {
-    pub(crate) fn new(era: u64, cores: Vec<u16>, left_out: Option<u16>, planted: Planted) -> BatchLead {
-        BatchLead { last: BatchNumber { era, number: 0 }, cores, left_out, planted, ..BatchLead::default() }
+    pub(crate) fn new(generation: u64, cores: Vec<u16>, left_out: Option<u16>, planted: Planted) -> BatchLead {
+        BatchLead { last: BatchNumber { generation, number: 0 }, cores, left_out, planted, ..BatchLead::default() }
     }
 
     #[inline]

@@ -101,7 +101,7 @@ pub fn ends_of_whole_batches(all: &[&PartTrail]) -> Vec<Option<StoredPlace>> {
     }
     let mut last = floor;
     for (batch, weight) in weights {
-        let expected = if batch.era == last.era { last.number + 1 } else { 1 };
+        let expected = if batch.generation == last.generation { last.number + 1 } else { 1 };
         if batch.number != expected || weight != u64::from(WHOLE_WEIGHT) {
             break;
         }
@@ -120,7 +120,7 @@ mod tests {
     fn trail(notes: &[(Millis, u64, u64, u32)]) -> PartTrail {
         let mut trail = PartTrail::default();
         for (turn, &(time, applied, number, weight)) in (0..).zip(notes) {
-            let part = (weight > 0).then_some(PartTag { batch: BatchNumber { era: 4, number }, weight });
+            let part = (weight > 0).then_some(PartTag { batch: BatchNumber { generation: 4, number }, weight });
             trail.on_note(NotedParts { applied, part, floor: BatchNumber::default() });
             trail.on_turn(turn, time, true);
         }

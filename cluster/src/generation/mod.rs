@@ -8,8 +8,8 @@
 //! ```
 //!
 //! A *batch* has one or more such requests, and a *part* in the log of each shard that they have used. No copy commits
-//! a part, or anything behind it, before all parts up to its number are on quorums. An *era* is the time in which one
-//! sequencer numbers batches. At its end the primaries report their open parts, and the map gets the *cut*.
+//! a part, or anything behind it, before all parts up to its number are on quorums. A *generation* is the time in which
+//! one sequencer numbers batches. At its end the primaries report their open parts, and the map gets the *cut*.
 //!
 //! | file | decides |
 //! |---|---|
@@ -20,7 +20,7 @@
 //! | `letters`, `letter_bytes` | nothing: what the cores tell each other, and its bytes between nodes |
 //! | `letter_stream` | which of those bytes are sent again |
 //! | `tag` | nothing: what makes a record a part |
-//! | `cut` | which batches of an era take effect |
+//! | `cut` | which batches of a generation take effect |
 //! | [`stored`] | where the files of a moment have whole batches |
 //!
 //! `docs/internals/protocols/sequence.md` has the whole protocol.
@@ -37,7 +37,7 @@ pub mod stored;
 mod tag;
 
 pub(crate) use cut::next_step;
-pub use cut::{EraReport, PartsReport};
+pub use cut::{GenerationReport, PartsReport};
 pub use lent::{BorrowedKey, KeyWish, LentChanges, LentEnd, LentReply, LentRound, LoanRemarks};
 pub use letters::SequenceLetter;
 pub use pieces::{PieceEnd, PieceRefusal, PieceReplies, push_piece};

@@ -2,7 +2,7 @@
 //!
 //! A link may lose, double or delay any message, but a batch relies on each of its letters. So the sender keeps its
 //! bytes until the receiver has confirmed them, and sends them again after a while. A confirmation travels with the
-//! next letter, or else after a tick. Both streams begin anew with each era.
+//! next letter, or else after a tick. Both streams begin anew with each generation.
 //!
 //! Not here: what the bytes say (`letter_bytes`), and the links (`log/shards/post.rs`).
 
@@ -12,7 +12,7 @@ use gridkv_engine::Millis;
 
 /// No letter is longer.
 const LONGEST_LETTER: usize = 1 << 30;
-/// So many bytes may wait behind a whole letter, as when their era has not begun here.
+/// So many bytes may wait behind a whole letter, as when their generation has not begun here.
 const MOST_AHEAD: usize = 64 << 20;
 /// So many bytes are confirmed without a tick.
 const CONFIRMED_BYTES: u64 = 256 << 10;
@@ -22,18 +22,18 @@ const KEPT_BYTES: usize = 256 << 10;
 /// A stretch of one stream, with the confirmation of the other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LetterStretch<'a> {
-    /// The era of both streams.
-    pub(crate) era: u64,
+    /// The generation of both streams.
+    pub(crate) generation: u64,
     pub(crate) offset: u64,
     /// The sender has so many bytes of the receiver's stream.
     pub(crate) received: u64,
     pub(crate) bytes: &'a [u8],
 }
 
-/// Both streams with one node, in one era.
+/// Both streams with one node, in one generation.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LetterStream {
-    pub(crate) era: u64,
+    pub(crate) generation: u64,
     /// The own stream from `confirmed` on, of which the first `sent` bytes are under way.
     unconfirmed: VecDeque<u8>,
     confirmed: u64,
@@ -50,8 +50,8 @@ pub(crate) struct LetterStream {
 }
 
 impl LetterStream {
-    pub(crate) fn new(era: u64) -> LetterStream {
-        LetterStream { era, ..LetterStream::default() }
+    pub(crate) fn new(generation: u64) -> LetterStream {
+        LetterStream { generation, ..LetterStream::default() }
     }
 
     pub(crate) fn add(&mut self, letter: &[u8]) {
@@ -70,10 +70,10 @@ impl LetterStream {
         let rest = if self.sent < first.len() { &first[self.sent..] } else { &second[self.sent - first.len()..] };
         let bytes = &rest[..rest.len().min(most)];
         (self.sent, self.told, self.owes_confirmation) = (self.sent + bytes.len(), self.received, false);
-        LetterStretch { era: self.era, offset, received: self.received, bytes }
+        LetterStretch { generation: self.generation, offset, received: self.received, bytes }
     }
 
-    /// Takes a stretch of its era.
+    /// Takes a stretch of its generation.
     pub(crate) fn on_stretch(&mut self, LetterStretch { offset, received, bytes, .. }: LetterStretch<'_>) {
         let confirmed = received.saturating_sub(self.confirmed).min(self.unconfirmed.len() as u64) as usize;
         if confirmed > 0 {
@@ -160,7 +160,7 @@ mod tests {
                     }
                 }
                 for (_, to, offset, received, bytes) in under_way.extract_if(.., |it| it.0 <= now) {
-                    ends[to].on_stretch(LetterStretch { era: 1, offset, received, bytes: &bytes });
+                    ends[to].on_stretch(LetterStretch { generation: 1, offset, received, bytes: &bytes });
                     read[to].extend(std::iter::from_fn(|| ends[to].take().map(<[u8]>::to_vec)));
                 }
             }
