@@ -175,7 +175,7 @@ pub use commands::functions::keeping::stored_libraries;
 #[doc(hidden)]
 pub use error::StorageKind;
 #[doc(hidden)]
-pub use node::{remembered::DirectorySurvey, stand_in::StandInPart, stored::StoredCluster};
+pub use node::{remembered::DirectoryFacts, stand_in::StandInPart, stored::StoredCluster};
 
 /// Compiles the code examples of the README with the tests.
 #[cfg(doctest)]

@@ -21,7 +21,7 @@ use gridkv::config::table::{ProcessConfig, SETTINGS, Setting, UNSAID_ORIGINS, re
 use gridkv::config::{
     BackupSchedule, DataConfig, Fsync, SCRATCH_BACKEND, Secret, SystemMemory, format_size, is_on_disk,
 };
-use gridkv::{ConfigError, DirectorySurvey, EvictionPolicy, StorageKind};
+use gridkv::{ConfigError, DirectoryFacts, EvictionPolicy, StorageKind};
 use gridkv_net::text::password::{self, PasswordFile};
 use gridkv_net::trust::exposure;
 use toml::Value;
@@ -279,7 +279,7 @@ pub(crate) fn command() -> Command {
 /// The defaults of the process.
 fn defaults() -> ProcessConfig {
     let mut told = ProcessConfig::default();
-    storage::choose(&mut told, |_| false, |_| DirectorySurvey::default(), None);
+    storage::choose(&mut told, |_| false, |_| DirectoryFacts::default(), None);
     add_cluster(&mut told, false).and_then(|()| complete(&mut told)).expect("the defaults make sense");
     told
 }
@@ -394,7 +394,7 @@ impl ReadSettings {
 fn settle(read: ReadSettings, of_cluster: Option<StorageKind>, is_printed: bool) -> Result<Order, Refusal> {
     let ReadSettings { mut told, given, system, log_format, mut warnings } = read.clone();
     let origin = |name: &str| given.iter().find(|given| given.setting.name == name).map(Given::origin);
-    let found = storage::choose(&mut told, |name| origin(name).is_some(), DirectorySurvey::of, of_cluster);
+    let found = storage::choose(&mut told, |name| origin(name).is_some(), DirectoryFacts::of, of_cluster);
     add_cluster(&mut told, origin("peer_listen").is_some() || found.has_peers)?;
     let fitted = system.group.map(|group| told.node.fit_into_group(group, |name| origin(name).is_some()));
     if let (None, Some(machine), None) = (&fitted, system.machine, origin("maxmemory_clients")) {

@@ -15,23 +15,23 @@ use std::path::{Path, PathBuf};
 
 use gridkv::config::table::ProcessConfig;
 use gridkv::config::{Config, FILE_BACKEND, SCRATCH_BACKEND, is_on_disk};
-use gridkv::{DirectorySurvey, EvictionPolicy, ReplicationMode, StorageKind};
+use gridkv::{DirectoryFacts, EvictionPolicy, ReplicationMode, StorageKind};
 
 use crate::offline;
 
 /// The directory of a node that is given none.
 pub(crate) const DEFAULT_DIR: &str = "gridkv-data";
 
-/// Completes `backend` and `dir`. `is_given` says which settings somebody has made, and `survey` reads a directory.
+/// Completes `backend` and `dir`. `is_given` says which settings somebody has made, and `inspect` reads a directory.
 /// Returns what the node's directory says.
 pub(crate) fn choose(
     told: &mut ProcessConfig,
     is_given: impl Fn(&str) -> bool,
-    survey: impl FnOnce(&Path) -> DirectorySurvey,
+    inspect: impl FnOnce(&Path) -> DirectoryFacts,
     of_cluster: Option<StorageKind>,
-) -> DirectorySurvey {
+) -> DirectoryFacts {
     let dir = if is_given("dir") { told.cluster.dir.clone() } else { Some(PathBuf::from(DEFAULT_DIR)) };
-    let found = dir.as_deref().map(survey).unwrap_or_default();
+    let found = dir.as_deref().map(inspect).unwrap_or_default();
     let is_cache = told.node.eviction != EvictionPolicy::NoEviction && !told.node.eviction.is_volatile();
     let suits_memory = is_cache || told.cluster.replication == Some(ReplicationMode::Leaderless);
     let has_cluster = told.peer_listen.is_some() && ["peer_listen", "seed", "advertise"].into_iter().any(&is_given);
@@ -50,7 +50,7 @@ pub(crate) fn choose(
     if is_on_disk(&told.node.backend) {
         told.cluster.dir = dir;
     }
-    if told.cluster.dir.is_some() { found } else { DirectorySurvey::default() }
+    if told.cluster.dir.is_some() { found } else { DirectoryFacts::default() }
 }
 
 /// The part of the first line of the log that says where the data is, and how to change that.
@@ -70,7 +70,7 @@ mod tests {
 
     use super::*;
 
-    fn chosen(settings: &[(&str, &str)], found: DirectorySurvey, of_cluster: Option<StorageKind>) -> String {
+    fn chosen(settings: &[(&str, &str)], found: DirectoryFacts, of_cluster: Option<StorageKind>) -> String {
         let mut told = ProcessConfig::default();
         for (name, text) in settings {
             SETTINGS.iter().find(|it| it.name == *name).unwrap().set(&mut told, text).unwrap();
@@ -92,15 +92,15 @@ mod tests {
             (&[("maxmemory_policy", "allkeys-lru"), ("fsync", "1s")], "file gridkv-data"),
             (&[("maxmemory_policy", "volatile-lru")], "file gridkv-data"),
         ] {
-            assert_eq!(chosen(settings, DirectorySurvey::default(), None), expected, "{settings:?}");
+            assert_eq!(chosen(settings, DirectoryFacts::default(), None), expected, "{settings:?}");
         }
     }
 
     #[test]
     fn the_directory_decides_before_the_cluster_and_both_before_a_policy() {
-        let (mut on_disk, mut in_memory) = <(DirectorySurvey, DirectorySurvey)>::default();
+        let (mut on_disk, mut in_memory) = <(DirectoryFacts, DirectoryFacts)>::default();
         (on_disk.is_on_disk, in_memory.is_in_memory) = (true, true);
-        let (cache, new) = ([("maxmemory_policy", "allkeys-lfu")], DirectorySurvey::default());
+        let (cache, new) = ([("maxmemory_policy", "allkeys-lfu")], DirectoryFacts::default());
         assert_eq!(chosen(&cache, on_disk, Some(StorageKind::Memory)), "file gridkv-data");
         assert_eq!(chosen(&[("dir", "d")], in_memory, Some(StorageKind::Disk)), "memory-sharded d");
         let mut by_old_default = new;

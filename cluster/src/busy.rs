@@ -62,7 +62,7 @@ pub struct CoreSigns {
     pub due: Millis,
     /// A number that long work changes between its steps.
     pub progress: u64,
-    /// How long its thread has waited for a CPU, in all its life.
+    /// How long its thread has waited for a CPU, in all its incarnation.
     pub queued_ms: Millis,
     /// How long one step may take.
     pub longest_ms: Millis,
@@ -96,17 +96,18 @@ impl StallWatch {
     }
 }
 
-/// A life's heartbeat, with its cores that are not well.
+/// An incarnation's heartbeat, with its cores that are not well.
 ///
 /// ```text
-///   "GB" | cluster: u64 | boot: u64 | life: u16 | for each such core its number: u16, with the bits stuck, held up
+///   "GB" | cluster: u64 | boot: u64 | incarnation: u16 |
+///   for each such core its number: u16, with the bits stuck, held up
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BusyNotice {
     pub(crate) cluster: u64,
     pub(crate) boot: u64,
     /// The sender.
-    pub life: NodeNo,
+    pub incarnation: NodeNo,
     /// The numbers of the late cores.
     pub cores: Vec<(u16, CoreStall)>,
     /// The numbers of the cores that a peer leaves without an answer.
@@ -118,7 +119,10 @@ impl BusyNotice {
     pub fn of_member(map: &Map, me: NodeNo) -> Option<(BusyNotice, Vec<SocketAddr>)> {
         let boot = map.present().find(|member| member.no == me)?.about.boot;
         let others = map.present().filter(|member| member.no != me).map(|member| member.about.peer).collect();
-        Some((BusyNotice { cluster: map.cluster, boot, life: me, cores: Vec::new(), held_up: Vec::new() }, others))
+        Some((
+            BusyNotice { cluster: map.cluster, boot, incarnation: me, cores: Vec::new(), held_up: Vec::new() },
+            others,
+        ))
     }
 
     /// A member's notice for those of its seeds that get none from [`BusyNotice::of_member`], and their addresses.
@@ -126,7 +130,8 @@ impl BusyNotice {
         let own = &map.present().find(|member| member.no == me)?.about;
         let told = BusyNotice::of_member(map, me).map(|(_, others)| others).unwrap_or_default();
         let seeds = seeds.iter().copied().filter(|seed| *seed != own.peer && !told.contains(seed)).take(MOST_SEEDS);
-        let notice = BusyNotice { cluster: map.cluster, boot: own.boot, life: me, cores: vec![], held_up: vec![] };
+        let notice =
+            BusyNotice { cluster: map.cluster, boot: own.boot, incarnation: me, cores: vec![], held_up: vec![] };
         Some((notice, Vec::from_iter(seeds))).filter(|(_, seeds)| !seeds.is_empty())
     }
 
@@ -140,7 +145,7 @@ impl BusyNotice {
         let mut bytes = MAGIC.to_vec();
         bytes.put_u64(self.cluster);
         bytes.put_u64(self.boot);
-        bytes.put_u16(self.life.0);
+        bytes.put_u16(self.incarnation.0);
         let late = self.cores.iter().map(|&(core, stall)| if stall == CoreStall::Stuck { core | STUCK } else { core });
         let held_up = self.held_up.iter().map(|core| core | HELD_UP);
         late.chain(held_up).take(MOST_CORES).for_each(|number| bytes.put_u16(number));
@@ -150,13 +155,14 @@ impl BusyNotice {
     /// Reads a datagram, if it is a notice.
     pub(crate) fn decode(bytes: &[u8]) -> Option<BusyNotice> {
         let mut bytes = bytes.strip_prefix(&MAGIC)?;
-        let (cluster, boot, life) = (bytes.try_get_u64().ok()?, bytes.try_get_u64().ok()?, bytes.try_get_u16().ok()?);
+        let (cluster, boot, incarnation) =
+            (bytes.try_get_u64().ok()?, bytes.try_get_u64().ok()?, bytes.try_get_u16().ok()?);
         let (cores, []) = bytes.as_chunks() else { return None };
         let core = |number: u16| (number & !STUCK, if number < STUCK { CoreStall::Busy } else { CoreStall::Stuck });
         let numbers = cores.iter().copied().map(u16::from_be_bytes);
         let held_up = numbers.clone().filter(|number| number & HELD_UP != 0).map(|number| number ^ HELD_UP).collect();
         let cores = numbers.filter(|number| number & HELD_UP == 0).map(core).collect();
-        Some(BusyNotice { cluster, boot, life: NodeNo(life), cores, held_up })
+        Some(BusyNotice { cluster, boot, incarnation: NodeNo(incarnation), cores, held_up })
     }
 }
 

@@ -19,7 +19,8 @@
 //!   expired. Until `LEAVE_MS` it votes only if all expected instances are there and none of them knows a cluster.
 //! - **A node that refuses this one may know a cluster.** Nobody votes beside it. One that does not answer may know
 //!   a cluster, too, so nobody votes before `LEAVE_MS`.
-//! - **Only instances with the same settings count.** The founder's copies and quorums hold for the cluster's life.
+//! - **Only instances with the same settings count.** The founder's copies and quorums hold for the cluster's
+//!   whole life.
 //! - **Times are compared on one clock only.** A hello carries the time of the last hello from its receiver, so an
 //!   old one proves nothing new.
 //!
@@ -55,12 +56,12 @@ const LOWEST_MS: Millis = 600;
 const MAX_OTHERS: usize = 1024;
 const MAX_NAMED: usize = 32;
 
-/// One life of one instance.
+/// One incarnation of one instance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Archive, Serialize, Deserialize)]
 pub struct Instance {
     /// The node.
     pub id: NodeId,
-    /// The number of its life.
+    /// The number of its incarnation.
     pub boot: u64,
 }
 
@@ -197,7 +198,7 @@ impl Founding {
         self.doubtful = seeds;
     }
 
-    /// This instance goes on as another life. It has not voted since a cluster invited it.
+    /// This instance goes on as another incarnation. It has not voted since a cluster invited it.
     pub fn set_boot(&mut self, boot: u64) {
         self.me.boot = boot;
     }
@@ -223,7 +224,7 @@ impl Founding {
         self.known.iter().filter(|(_, o)| o.is_some_and(|o| o.in_sight(now))).map(|(&at, _)| at).collect()
     }
 
-    /// The addresses of the other instances that it has heard, and the numbers of their lives.
+    /// The addresses of the other instances that it has heard, and the numbers of their incarnations.
     pub fn others(&self) -> impl Iterator<Item = (SocketAddr, u64)> + '_ {
         self.known.iter().filter_map(|(&at, other)| Some((at, (*other)?.who.boot)))
     }
@@ -314,10 +315,10 @@ impl Founding {
         hello.others.iter().take(MAX_NAMED).for_each(|&other| self.meet(other));
         self.meet(at);
         let Some(known) = self.known.get_mut(&at) else { return };
-        // The last time that it heard from this life. A time in the future cannot be true.
+        // The last time that it heard from this incarnation. A time in the future cannot be true.
         let heard = hello.heard.filter(|(who, at)| *who == self.me && *at <= now.mono).map_or(0, |(_, at)| at);
         if let Some(former) = known.filter(|other| other.who != from) {
-            // An address has one life at a time. If the sender has heard a hello from after the former instance
+            // An address has one incarnation at a time. If the sender has heard a hello from after the former instance
             // appeared, the sender is the newer one.
             if heard <= former.first && former.last + LEAVE_MS > now.mono {
                 return;
@@ -357,8 +358,8 @@ impl Founding {
         match self.choice {
             Choice::Nobody => {
                 let since = *self.since.get_or_insert(now);
-                // By now, a vote from a former life of this instance has expired, and nobody has founded a cluster
-                // with it.
+                // By now, a vote from a former incarnation of this instance has expired, and nobody has founded a
+                // cluster with it.
                 let all = self.seen(now, since + VOTE_MS + 1) >= self.expect && now > since + VOTE_MS;
                 let all = all && self.doubtful.silent.is_none();
                 let most = 2 * self.seen(now, 0) > self.expect && now >= since + LEAVE_MS;

@@ -1,8 +1,9 @@
 //! Small names that every machine uses.
 //!
-//! A *node* is known by its [`NodeId`] over all its lives; `boot` numbers these lives, greater each time. A *life* is
-//! known by its [`NodeNo`], which the map gives at admission, and again only long after that life has ended. Data
-//! is held by lives, not by nodes: a process that restarts has forgotten what it held.
+//! A *node* is known by its [`NodeId`] over all its incarnations; `boot` numbers these incarnations, greater each time.
+//! An *incarnation* is known by its [`NodeNo`], which the map gives at admission, and again only long after that
+//! incarnation has ended. Data is held by incarnations, not by nodes: a process that restarts has forgotten what it
+//! held.
 
 use std::fmt;
 use std::str::FromStr;
@@ -10,7 +11,7 @@ use std::str::FromStr;
 use gridkv_engine::Millis;
 use rkyv::{Archive, Deserialize, Serialize};
 
-/// A node, over all its lives: a random number, kept in its directory.
+/// A node, over all its incarnations: a random number, kept in its directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Archive, Serialize, Deserialize)]
 pub struct NodeId(pub u128);
 
@@ -32,7 +33,7 @@ impl FromStr for NodeId {
     }
 }
 
-/// One life of a node, as the map numbers it, from 1; also the node in the versions of what it writes.
+/// One incarnation of a node, as the map numbers it, from 1; also the node in the versions of what it writes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Archive, Serialize, Deserialize)]
 pub struct NodeNo(pub u16);
 

@@ -8,9 +8,9 @@
 //! |---|---|
 //! | [`control`] | the control plane of a node: which machine gets which input |
 //! | [`founding`] | which of several instances that start together founds their cluster |
-//! | [`membership`] | which nodes are alive, suspect, down or left: SWIM, with a boot number for each life of a node |
+//! | [`membership`] | which nodes are alive, suspect, down or left: SWIM, with a boot number for each incarnation of a node |
 //! | [`busy`] | whether a late core is busy or stuck, and how its node says so |
-//! | [`map`] | which lives hold each shard, and how one map follows from another |
+//! | [`map`] | which incarnations hold each shard, and how one map follows from another |
 //! | [`migrations`] | what becomes of the stored maps and votes of older cluster versions |
 //! | [`register`] | which map holds: CASPaxos among a few voters |
 //! | [`planner`] | what should change: placement by weighted rendezvous, few moves, voters, the dead |

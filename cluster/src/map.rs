@@ -8,16 +8,16 @@
 //!   Normal ──────────────────────▶ WriteBoth ─────────────▶ ReadNew ─────────────▶ Normal (the new set)
 //!     ▲  ▲                            │                        │
 //!     │  └────────── Abort ───────────┴────────────────────────┘
-//!     └── Replace{old, new}: the slot of an ended life gets a filling replica; Filled{node} makes it count
+//!     └── Replace{old, new}: the slot of an ended incarnation gets a filling replica; Filled{node} makes it count
 //! ```
 //!
-//! **Lives.** A node that restarts has lost its memory, so for the map it is another replica, with a new number.
-//! The slots of its former life get a filling replica. The theory of quorums that forget: Michael, Ports, Sharma,
-//! Szekeres, "Recovering Shared Objects Without Stable Storage", DISC 2017. Epochs do here what crash vectors do
-//! there.
+//! **Incarnations.** A node that restarts has lost its memory, so for the map it is another replica, with a new number.
+//! The slots of its former incarnation get a filling replica. The theory of quorums that forget: Michael, Ports,
+//! Sharma, Szekeres, "Recovering Shared Objects Without Stable Storage", DISC 2017. Epochs do here what crash vectors
+//! do there.
 //!
-//! **On disk** ([`Map::is_on_disk`]) a new life takes every role of the former one as it is. The log finds out what
-//! its copies are worth: `docs/internals/protocols/disks.md`.
+//! **On disk** ([`Map::is_on_disk`]) a new incarnation takes every role of the former one as it is. The log finds out
+//! what its copies are worth: `docs/internals/protocols/disks.md`.
 //!
 //! Invariants, checked by [`Map::check`]: no two members have one number; placements name only members; no set
 //! has a node twice; a shard has at most one move; a placement's epoch is at most the map's; each change adds one
@@ -71,16 +71,16 @@ pub const MAX_COPIES: usize = 7;
 pub const MAX_ZONE: usize = 64;
 /// The default weight of a node.
 pub const NORMAL_WEIGHT: u16 = 100;
-/// What [`MapChange::TakeOver`] adds to the epoch, times the number of the life. That is more than the former voters
-/// can have added meanwhile, or another life that has taken over.
+/// What [`MapChange::TakeOver`] adds to the epoch, times the number of the incarnation. That is more than the former
+/// voters can have added meanwhile, or another incarnation that has taken over.
 pub const TAKEOVER_EPOCHS: u64 = 1_000_000;
 
 /// The data that a node sends when it asks to be admitted.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Candidate {
-    /// Its id, the same in all lives.
+    /// Its id, the same in all incarnations.
     pub id: NodeId,
-    /// The number of this life, greater than that of every earlier life.
+    /// The number of this incarnation, greater than that of every earlier incarnation.
     pub boot: u64,
     /// Its address for peers: TCP links and gossip.
     pub peer: SocketAddr,
@@ -107,9 +107,9 @@ pub enum NodeStorage {
     Memory,
     /// In memory, and in files that end with its process.
     Scratch,
-    /// In files that outlast its process, and that were empty when this life began.
+    /// In files that outlast its process, and that were empty when this incarnation began.
     EmptyDisk,
-    /// In such files, with data from before this life.
+    /// In such files, with data from before this incarnation.
     UsedDisk,
 }
 
@@ -127,20 +127,20 @@ pub enum Standing {
     Up,
     /// Its shards are being moved away. It may be removed when it has none.
     Draining,
-    /// This life has ended: its memory is gone, or the cluster has decided to continue without it. It stays listed
-    /// until nothing refers to it.
+    /// This incarnation has ended: its memory is gone, or the cluster has decided to continue without it. It stays
+    /// listed until nothing refers to it.
     Lost,
-    /// This life has ended too: the node has left, and will soon return as another life. Its slots and its vote
-    /// wait for that.
+    /// This incarnation has ended too: the node has left, and will soon return as another incarnation. Its slots and
+    /// its vote wait for that.
     Away,
 }
 
-/// One life of a node.
+/// One incarnation of a node.
 #[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Member {
-    /// The number of this life.
+    /// The number of this incarnation.
     pub no: NodeNo,
-    /// The number of this node's first life. It is the node's name as a voter, whose promises survive a restart.
+    /// The number of this node's first incarnation. It is the node's name as a voter, whose promises survive a restart.
     pub seat: NodeNo,
     /// The data that it sent.
     pub about: Candidate,
@@ -151,7 +151,7 @@ pub struct Member {
 /// A copy of a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Replica {
-    /// The life that holds it.
+    /// The incarnation that holds it.
     pub node: NodeNo,
     /// It does not have all data yet. It is written to, but never counted and never read.
     pub filling: bool,
@@ -187,8 +187,8 @@ pub struct Placement {
     pub leaving: Option<NodeNo>,
     /// How often data of this shard was accepted as lost.
     pub losses: u32,
-    /// Under [`ReplicationMode::Log`], the replica that runs the shard's commands; 0 otherwise. It may be a life that
-    /// has ended, if no other has a complete copy.
+    /// Under [`ReplicationMode::Log`], the replica that runs the shard's commands; 0 otherwise. It may be an
+    /// incarnation that has ended, if no other has a complete copy.
     pub primary: NodeNo,
     /// The shard epoch in which it was named.
     pub primary_epoch: u64,
@@ -201,7 +201,7 @@ pub struct Placement {
 }
 
 impl Member {
-    /// Whether this life has ended for the map, so that its copies no longer count.
+    /// Whether this incarnation has ended for the map, so that its copies no longer count.
     pub fn is_over(&self) -> bool {
         matches!(self.standing, Standing::Lost | Standing::Away)
     }
@@ -325,7 +325,7 @@ pub struct Map {
     pub voters: Vec<NodeNo>,
     /// While the voters change: seats that vote as well. Otherwise empty.
     pub next_voters: Vec<NodeNo>,
-    /// The number of the next life. At 65,535 it stays, and numbers are given again.
+    /// The number of the next incarnation. At 65,535 it stays, and numbers are given again.
     pub next_no: u16,
     /// By shard.
     pub placements: Vec<Placement>,
@@ -341,7 +341,7 @@ pub struct Map {
     pub returns: NodeReturns,
     #[doc(hidden)]
     pub lineage: MapLineage,
-    /// Numbers that are not given at their next turn, because their lives have only just left the map.
+    /// Numbers that are not given at their next turn, because their incarnations have only just left the map.
     #[doc(hidden)]
     pub resting: Vec<NodeNo>,
     /// The last changes of the users, settings and functions that all nodes share; `None` if each has its own.
@@ -372,7 +372,7 @@ pub struct ShardStep {
 /// The possible changes of a placement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub enum Transition {
-    /// The slot of a life that has ended, or is given up, goes to a node that will be filled.
+    /// The slot of an incarnation that has ended, or is given up, goes to a node that will be filled.
     Replace {
         /// The former holder.
         old: NodeNo,
@@ -403,7 +403,7 @@ pub enum Transition {
         node: NodeNo,
     },
     /// Accepts the loss of data that no live replica holds. Filling replicas count as they are, slots of ended
-    /// lives are removed (except the last), and a move ends where it is. So it leads out of every stage.
+    /// incarnations are removed (except the last), and a move ends where it is. So it leads out of every stage.
     /// On disk a move turns back instead, if the leaving replica may have the best log.
     AcceptLoss,
 }
@@ -411,13 +411,13 @@ pub enum Transition {
 /// Why a change was refused. The map is unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MapRefusal {
-    /// The map knows a life of the same node that is as new or newer: two processes use one node id, or an old
+    /// The map knows an incarnation of the same node that is as new or newer: two processes use one node id, or an old
     /// message came late.
     #[error("node {id} runs already with boot {boot}: stop one of the two, or give each its own directory")]
     Duplicate {
         /// The node.
         id: NodeId,
-        /// The life that the map knows.
+        /// The incarnation that the map knows.
         boot: u64,
     },
     /// The map has no such member.
@@ -429,7 +429,7 @@ pub enum MapRefusal {
     /// The change would violate a limit or a rule of the map.
     #[error("{0}")]
     Invalid(String),
-    /// The life may not leave yet: without its copies, this many shards would have too few complete ones.
+    /// The incarnation may not leave yet: without its copies, this many shards would have too few complete ones.
     #[error("{0} shards still need its copies")]
     Needed(usize),
     /// No part of the change applies any more: another change came first.
@@ -485,43 +485,43 @@ impl Map {
         }
     }
 
-    /// The lives that hold a complete copy of some shard. If any other life ends, no data is lost.
+    /// The incarnations that hold a complete copy of some shard. If any other incarnation ends, no data is lost.
     pub fn holders(&self) -> BTreeSet<NodeNo> {
         let sets = self.placements.iter().flat_map(|placement| self.keeping_sets(placement));
         sets.flatten().filter(|r| !r.filling).map(|r| r.node).collect()
     }
 
-    /// Number of shards that lose data if this life ends: it has a complete copy, and too few other complete
-    /// copies are on lives accepted by `counts`. Every acknowledged write is on at least one of any
+    /// Number of shards that lose data if this incarnation ends: it has a complete copy, and too few other complete
+    /// copies are on incarnations accepted by `counts`. Every acknowledged write is on at least one of any
     /// [`Quorums::sources`] complete copies; under the log, of any half of a set, rounded up.
-    pub fn needing(&self, life: NodeNo, counts: impl Fn(NodeNo) -> bool) -> usize {
+    pub fn needing(&self, incarnation: NodeNo, counts: impl Fn(NodeNo) -> bool) -> usize {
         let needs = |set: Vec<Replica>| {
-            let has_copy = set.iter().any(|r| r.node == life && !r.filling);
-            has_copy && self.others(&set, life, &counts) < self.sources(set.len())
+            let has_copy = set.iter().any(|r| r.node == incarnation && !r.filling);
+            has_copy && self.others(&set, incarnation, &counts) < self.sources(set.len())
         };
         self.placements.iter().filter(|placement| self.keeping_sets(placement).any(needs)).count()
     }
 
-    /// Number of moving shards that, without this life, could not be served or could not finish their move. A move
-    /// that has only begun would depend on the joining node, so it is aborted first. A set that gets smaller waits for
-    /// its end: with the slot of an ended life in it, it would need more copies than there are.
-    pub fn moving_with(&self, life: NodeNo, counts: impl Fn(NodeNo) -> bool) -> usize {
+    /// Number of moving shards that, without this incarnation, could not be served or could not finish their move. A
+    /// move that has only begun would depend on the joining node, so it is aborted first. A set that gets smaller waits
+    /// for its end: with the slot of an ended incarnation in it, it would need more copies than there are.
+    pub fn moving_with(&self, incarnation: NodeNo, counts: impl Fn(NodeNo) -> bool) -> usize {
         let needs = |placement: &&Placement| {
             let old = &placement.replicas;
             let (w, silent) = (self.to_write(old.len()), self.blocks_reads(old.len()));
             let is_needed = match placement.stage {
                 Stage::Normal => false,
-                Stage::WriteBoth => placement.leaving != Some(life) || placement.joining.is_none(),
-                Stage::ReadNew => self.others(old, life, &counts) < w.max(silent),
+                Stage::WriteBoth => placement.leaving != Some(incarnation) || placement.joining.is_none(),
+                Stage::ReadNew => self.others(old, incarnation, &counts) < w.max(silent),
             };
-            is_needed && old.iter().any(|r| r.node == life)
+            is_needed && old.iter().any(|r| r.node == incarnation)
         };
         self.placements.iter().filter(needs).count()
     }
 
-    /// Number of complete copies in a set on live members, without that life.
-    fn others(&self, set: &[Replica], life: NodeNo, counts: &impl Fn(NodeNo) -> bool) -> usize {
-        let is_there = |no: NodeNo| no != life && counts(no) && self.member(no).is_some_and(|m| !m.is_over());
+    /// Number of complete copies in a set on live members, without that incarnation.
+    fn others(&self, set: &[Replica], incarnation: NodeNo, counts: &impl Fn(NodeNo) -> bool) -> usize {
+        let is_there = |no: NodeNo| no != incarnation && counts(no) && self.member(no).is_some_and(|m| !m.is_over());
         set.iter().filter(|r| !r.filling && is_there(r.node)).count()
     }
 
@@ -607,7 +607,7 @@ impl Map {
         }))
     }
 
-    /// Gives every role of a life to the next one, which has all its data.
+    /// Gives every role of an incarnation to the next one, which has all its data.
     fn pass_on(&mut self, former: NodeNo, next: NodeNo) {
         for placement in &mut self.placements {
             let slots = placement.replicas.iter_mut().map(|replica| &mut replica.node);
@@ -621,7 +621,7 @@ impl Map {
         self.end(no, Standing::Lost);
     }
 
-    /// Ends a life. Moves that depend on it are aborted or shortened. Slots keep naming it until they are
+    /// Ends an incarnation. Moves that depend on it are aborted or shortened. Slots keep naming it until they are
     /// replaced.
     fn end(&mut self, no: NodeNo, standing: Standing) {
         let epoch = self.epoch;
@@ -670,11 +670,11 @@ impl Map {
         Ok(())
     }
 
-    fn take_over(&mut self, life: NodeNo, reachable: &[NodeNo]) -> Result<(), MapRefusal> {
-        let seat = self.present().find(|m| m.no == life).ok_or(MapRefusal::Unknown(life))?.seat;
+    fn take_over(&mut self, incarnation: NodeNo, reachable: &[NodeNo]) -> Result<(), MapRefusal> {
+        let seat = self.present().find(|m| m.no == incarnation).ok_or(MapRefusal::Unknown(incarnation))?.seat;
         (self.voters, self.next_voters) = (vec![seat], Vec::new());
         // On disk, too: this map may be too old to say which shards such a node has. It keeps its files.
-        let gone = self.members.iter().map(|m| m.no).filter(|no| *no != life && !reachable.contains(no));
+        let gone = self.members.iter().map(|m| m.no).filter(|no| *no != incarnation && !reachable.contains(no));
         gone.collect::<Vec<_>>().into_iter().for_each(|no| self.lose(no));
         // The former voters may have chosen maps that this one does not know. No request of those may be served.
         self.placements.iter_mut().for_each(|placement| placement.epoch = self.epoch);
@@ -796,7 +796,7 @@ impl Map {
         Ok(true)
     }
 
-    /// Removes ended lives that nothing refers to, except the last life of each voting node.
+    /// Removes ended incarnations that nothing refers to, except the last incarnation of each voting node.
     fn forget_lost(&mut self) {
         let voting: Vec<NodeNo> = self.voters.iter().chain(&self.next_voters).copied().collect();
         let mut named: BTreeSet<NodeNo> = self.placements.iter().flat_map(|p| p.written()).collect();
@@ -805,8 +805,8 @@ impl Map {
                 named.insert(last.no);
             }
         }
-        // A later life, or another node at the same address, proves that an earlier life has ended. That holds
-        // even if the later one has ended too.
+        // A later incarnation, or another node at the same address, proves that an earlier incarnation has ended. That
+        // holds even if the later one has ended too.
         let proof = |member: &Member| match self.reuses_numbers() {
             true => self.last_life_of(member.about.id),
             false => self.members.iter().rev().find(|other| self.succeeds(other, member)),
@@ -933,7 +933,7 @@ mod tests {
     }
 
     #[test]
-    fn the_proof_that_a_life_is_over_is_kept_as_long_as_something_names_it() {
+    fn the_proof_that_an_incarnation_is_over_is_kept_as_long_as_something_names_it() {
         let map = three().apply(&MapChange::Lose(NodeNo(2))).unwrap();
         let elsewhere = Candidate { id: NodeId(9), ..candidate(2, 2) };
         let proven = map.apply(&MapChange::Admit(elsewhere)).unwrap();
@@ -944,9 +944,9 @@ mod tests {
     }
 
     #[test]
-    fn a_life_is_given_up_only_in_the_map_in_which_that_was_right() {
+    fn an_incarnation_is_given_up_only_in_the_map_in_which_that_was_right() {
         let map = three();
-        let give_up = MapChange::GiveUp { life: NodeNo(2), epoch: map.epoch };
+        let give_up = MapChange::GiveUp { incarnation: NodeNo(2), epoch: map.epoch };
         let other = map.apply(&MapChange::Drain(NodeNo(3), true)).unwrap();
         assert_eq!(other.apply(&give_up), Err(MapRefusal::Stale));
         assert_eq!(map.apply(&give_up).unwrap().member(NodeNo(2)).unwrap().standing, Standing::Lost);
@@ -968,7 +968,7 @@ mod tests {
     }
 
     #[test]
-    fn an_older_or_equal_life_is_refused() {
+    fn an_older_or_equal_incarnation_is_refused() {
         let map = three().apply(&MapChange::Admit(candidate(2, 5))).unwrap();
         for boot in [1, 5] {
             let refused = map.apply(&MapChange::Admit(candidate(2, boot))).unwrap_err();

@@ -35,8 +35,8 @@ pub enum Bug {
     SyncClears,
     /// One source is enough to fill a replica.
     OneSource,
-    /// A restarted node keeps the place of its former life.
-    SameLife,
+    /// A restarted node keeps the place of its former incarnation.
+    SameIncarnation,
     /// A change of voters needs the majority of the union, not of both sets.
     JointUnion,
     /// A voter forgets its promises in a restart.
@@ -107,7 +107,7 @@ pub enum Bug {
     TailNotNoted,
     /// The new log of a snapshot does not begin with the tails.
     TailLostWithOldLog,
-    /// Yesterday's directory counts like that of the last life.
+    /// Yesterday's directory counts like that of the last incarnation.
     OldDirectoryCounts,
     /// Output does not wait for the sync.
     AnswersBeforeSync,
@@ -121,7 +121,7 @@ pub enum Bug {
     ForksUnnoticed,
     /// A primary overwrites committed records of a replica, and no loss is counted.
     LostCommitsUncounted,
-    /// Each life counts its requests from 0, although two branches give out the same numbers.
+    /// Each incarnation counts its requests from 0, although two branches give out the same numbers.
     NamesakesShareIds,
     /// A write that was answered early counts as kept, whatever a failover has done to it.
     UndoneWritesUnnoticed,
@@ -395,7 +395,7 @@ impl Bug {
         Bug::AnyFuture,
         Bug::SyncClears,
         Bug::OneSource,
-        Bug::SameLife,
+        Bug::SameIncarnation,
         Bug::JointUnion,
         Bug::VoterForgets,
         Bug::NoTombstones,

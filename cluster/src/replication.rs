@@ -102,7 +102,7 @@ impl Replication {
         }
     }
 
-    /// This core adopts a map. `me` is this node's present life.
+    /// This core adopts a map. `me` is this node's present incarnation.
     pub fn on_map(&mut self, now: Now, store: &mut Store, map: Arc<Map>, me: NodeNo, out: &mut Outbox) {
         if let (Replication::Leaderless(shards, for_log), ReplicationMode::Log) = (&mut *self, map.replication) {
             let LogProvisions { limits, planted, disk, letters } = std::mem::take(for_log.as_mut());
@@ -127,7 +127,7 @@ impl Replication {
         }
     }
 
-    /// The reachable lives have changed.
+    /// The reachable incarnations have changed.
     pub fn on_alive(&mut self, now: Now, store: &mut Store, alive: BTreeSet<NodeNo>, out: &mut Outbox) {
         match self {
             Replication::Leaderless(shards, ..) => shards.on_alive(now, store, alive, out),

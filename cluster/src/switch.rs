@@ -7,7 +7,7 @@
 //! | pause | serves its peers; its driver begins no request | no request is under way |
 //! | seal | only merges entries of other copies | the copies are equal that it compares |
 //!
-//! The last step needs every core of every member. So a life that finds itself in a map with the log, and was
+//! The last step needs every core of every member. So an incarnation that finds itself in a map with the log, and was
 //! leaderless before, has been sealed ever since: whichever maps it has missed, its copies are those of the switch.
 //!
 //! Not here: the steps ([`crate::map::SwitchStep`]), and when they are taken ([`crate::control`]).
@@ -36,7 +36,8 @@ pub(crate) fn readiness(shards: &Shards, store: &Store, is_idle: bool) -> Option
     (view.me != NodeNo(0)).then_some(CoreReady { epoch: view.map.epoch, first_shard: view.owned.start, expired_until })
 }
 
-/// Ends the leaderless mode of a core, and returns its log. `me` is this node's life in the map that has the log.
+/// Ends the leaderless mode of a core, and returns its log. `me` is this node's incarnation in the map that has the
+/// log.
 pub(crate) fn into_log(
     shards: &mut Shards,
     (now, me): (Now, NodeNo),
@@ -49,7 +50,7 @@ pub(crate) fn into_log(
     shards.close(now, store, out);
     match has_switched {
         true => LogShards::from_equal_copies(view, limits, planted),
-        // It joins, or the cluster has given up its former life.
+        // It joins, or the cluster has given up its former incarnation.
         false => LogShards::new(view, limits, planted),
     }
 }

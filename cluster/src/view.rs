@@ -15,7 +15,7 @@ use crate::map::{Map, Placement};
 /// What a core knows of its cluster.
 #[derive(Clone, Debug)]
 pub struct View {
-    /// This life of this node; 0 before it is admitted.
+    /// This incarnation of this node; 0 before it is admitted.
     pub me: NodeNo,
     /// The map that this core has adopted.
     pub map: Arc<Map>,

@@ -42,7 +42,7 @@ fn messages_of_log() -> Vec<Body> {
 
 const FAULTS_OF_10: [NodeFault; 1] = [NodeFault::SequencerAtLimit];
 
-fn survey_messages() -> [Body; 2] {
+fn health_poll_messages() -> [Body; 2] {
     use NodeFault::*;
     let faults = vec![DiskFull, DiskHangs, CannotVote, WrongClock, CutOff, Stopping, CannotStart];
     let all = faults.iter().copied().chain(FAULTS_OF_10);
@@ -64,8 +64,10 @@ fn survey_messages() -> [Body; 2] {
 }
 
 #[test]
-fn a_survey_has_its_recorded_bytes() {
-    assert_recorded("survey-8.txt", &survey_messages(), |body, to| to.extend(samples::envelope(body.clone()).encode()));
+fn a_health_poll_has_its_recorded_bytes() {
+    assert_recorded("survey-8.txt", &health_poll_messages(), |body, to| {
+        to.extend(samples::envelope(body.clone()).encode())
+    });
     assert_recorded("survey-10.txt", &FAULTS_OF_10, |fault, to| {
         let report = Box::new(HealthReport { faults: vec![*fault], ..HealthReport::default() });
         to.extend(samples::envelope(Body::HealthTold { round: 3, report }).encode());
@@ -116,7 +118,7 @@ fn each_variant_of_a_message_or_a_map_has_a_sample() {
         samples::messages()
             .into_iter()
             .chain(messages_of_log())
-            .chain(survey_messages())
+            .chain(health_poll_messages())
             .chain(probe_messages())
             .chain([lossy_links()])
             .chain(hand_over_messages())

@@ -61,7 +61,7 @@ pub enum SealFault {
     Repeated,
 }
 
-/// Another node's life, as long as it is remembered.
+/// Another node's incarnation, as long as it is remembered.
 struct SealSender {
     key: LessSafeKey,
     /// The name of the line from which the key follows.

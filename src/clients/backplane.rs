@@ -530,7 +530,7 @@ impl Dispatch for CoreBackplane<'_> {
             tracking: is_work.then(|| self.state.messages.begin_work(self.conn.to_bits())).flatten(),
             scans_cluster,
             is_ordered: client.is_ordered.unwrap_or(self.limits().are_runs_ordered),
-            sync_wish: client.sync_wish,
+            sync_options: client.sync_options,
             reply_place: Some((self.conn, slot)),
             user: user.clone(),
             writes: Some(self.writes().clone()),

@@ -31,7 +31,7 @@ use gridkv_net::request::packed::{fields, joined};
 use gridkv_net::request::{KeyPlacement, RequestSource, Requester, SessionUser};
 use gridkv_net::resp::Protocol;
 use gridkv_net::ring::{ConnId, Encryption, LocalSocket};
-use gridkv_net::session::{ScriptTry, SyncWish};
+use gridkv_net::session::{ScriptTry, SyncOptions};
 use gridkv_net::trust::TlsKeys;
 
 use crate::cluster::ClusterPart;
@@ -125,7 +125,7 @@ pub(crate) struct Caller {
     pub(crate) scans_cluster: bool,
     /// Whether its pipelines are ordered, on a single node and under the replicated log.
     pub(crate) is_ordered: bool,
-    pub(crate) sync_wish: SyncWish,
+    pub(crate) sync_options: SyncOptions,
     /// Its connection, and the slot of the reply there; `None` if it has no connection.
     pub(crate) reply_place: Option<(ConnId, u32)>,
     /// `None` for the embedding application, which may do everything.
@@ -148,7 +148,7 @@ impl Caller {
             tracking: None,
             scans_cluster: false,
             is_ordered: false,
-            sync_wish: SyncWish::default(),
+            sync_options: SyncOptions::default(),
             reply_place: None,
             user: None,
             writes: None,
@@ -279,7 +279,7 @@ pub(crate) struct Clients {
     no_room_in: AtomicU64,
 }
 
-/// So many client ids belong to one life of a node.
+/// So many client ids belong to one incarnation of a node.
 const COUNTS: u64 = 1 << 37;
 
 /// An id that names a node as that of a client does, and has the lower bits of `number`. It is not 0.
@@ -298,10 +298,10 @@ impl Clients {
         Clients { burdens: (0..cores).map(|_| Default::default()).collect(), ..Clients::default() }
     }
 
-    /// The id for a new client: `the node's life less one: 16 │ a count: 37`. Lua and JavaScript have 53 bits.
+    /// The id for a new client: `the node's incarnation less one: 16 │ a count: 37`. Lua and JavaScript have 53 bits.
     fn next_id(&self, core: &CoreParts<'_>) -> u64 {
-        let life = core.cluster_part.borrow().as_ref().map_or(0, |part| part.me().0.saturating_sub(1));
-        u64::from(life) * COUNTS + self.last_number.fetch_add(1, Ordering::Relaxed) % (COUNTS - 1) + 1
+        let incarnation = core.cluster_part.borrow().as_ref().map_or(0, |part| part.me().0.saturating_sub(1));
+        u64::from(incarnation) * COUNTS + self.last_number.fetch_add(1, Ordering::Relaxed) % (COUNTS - 1) + 1
     }
 
     /// Warns once a minute that a request was refused for lack of memory.

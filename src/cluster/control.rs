@@ -21,7 +21,7 @@ use gridkv_cluster::control::{
 };
 use gridkv_cluster::generation::GenerationReport;
 use gridkv_cluster::hand_over::{HandOverOrder, HandOverReport};
-use gridkv_cluster::health::{HealthReport, HealthSurvey, NodeFault};
+use gridkv_cluster::health::{HealthPoll, HealthReport, NodeFault};
 use gridkv_cluster::ids::{NodeId, NodeNo, Now};
 use gridkv_cluster::map::{Candidate, CatalogLog, Map, MapChange};
 use gridkv_cluster::outbox::PrimaryDoubt;
@@ -149,8 +149,8 @@ pub(crate) enum ControlInput {
     TakeOver(oneshot::Sender<ProposalResult>),
     /// An operator's order to raise the cluster version. The sender gets the reason if it is refused.
     Upgrade(oneshot::Sender<ProposalResult>),
-    /// A wish to ask these members for their health.
-    Survey(BTreeSet<NodeNo>, oneshot::Sender<Arc<HealthSurvey>>),
+    /// An order to ask these members for their health.
+    HealthPoll(BTreeSet<NodeNo>, oneshot::Sender<Arc<HealthPoll>>),
     /// What the cores report for [`ControlOrders::health_report`].
     Health(HealthReport),
     /// The disk has what this message promises, so it may leave.
@@ -252,8 +252,8 @@ pub(crate) struct ControlDriver {
     events: flume::Sender<ClusterEvent>,
     proposals: BTreeMap<u64, oneshot::Sender<ProposalResult>>,
     next_token: u64,
-    /// Who waits for each round of a survey.
-    surveys: BTreeMap<u64, Vec<oneshot::Sender<Arc<HealthSurvey>>>>,
+    /// Who waits for each round of a health poll.
+    health_polls: BTreeMap<u64, Vec<oneshot::Sender<Arc<HealthPoll>>>>,
     returns: bool,
     shutdown_timeout: Duration,
     stopping: Option<Stopping>,
@@ -325,7 +325,7 @@ impl ControlDriver {
             events: opening.events,
             proposals: BTreeMap::new(),
             next_token: 0,
-            surveys: BTreeMap::new(),
+            health_polls: BTreeMap::new(),
             returns: opening.returns,
             shutdown_timeout: opening.shutdown_timeout,
             stopping: None,
@@ -639,9 +639,9 @@ impl ControlDriver {
                 let _ = to.send(end);
             }
         }
-        for (round, survey) in out.surveys {
-            let survey = Arc::new(survey);
-            self.surveys.remove(&round).into_iter().flatten().for_each(|to| drop(to.send(survey.clone())));
+        for (round, health_poll) in out.health_polls {
+            let health_poll = Arc::new(health_poll);
+            self.health_polls.remove(&round).into_iter().flatten().for_each(|to| drop(to.send(health_poll.clone())));
         }
         orders.ends_clients |= out.ends_clients;
         orders.health_report |= out.wants_health;
@@ -850,8 +850,8 @@ impl ControlDriver {
                 let token = self.token_for(end);
                 self.control.upgrade(now, token, &mut self.out);
             }
-            ControlInput::Survey(members, to) => {
-                self.surveys.entry(self.control.survey(&members)).or_default().push(to);
+            ControlInput::HealthPoll(members, to) => {
+                self.health_polls.entry(self.control.health_poll(&members)).or_default().push(to);
             }
             ControlInput::Health(mut report) => {
                 report.add_fault(NodeFault::CannotVote, self.disk.failed());

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   <dir>/LOCK       held while the node runs; names the process
-//!   <dir>/identity   id = <32 hex digits>, boot = <number of the last life>;
+//!   <dir>/identity   id = <32 hex digits>, boot = <number of the last incarnation>;
 //!                    version = <the highest that the node has met in a map, if any>; together = <its rules, if any>
 //!   <dir>/voter.a    the voter's two slots, written in turn (gridkv_cluster::register::slots)
 //!   <dir>/voter.b
@@ -10,8 +10,9 @@
 //!   <dir>/second-cluster   only if the node has founded its cluster by mistake: a member of the right one
 //! ```
 //!
-//! - **Boot numbers only increase.** A new life's number is on disk before the life begins. It is higher than all
-//!   earlier ones, whatever the clock says, and higher than any number in the map. So two lives never share a number.
+//! - **Boot numbers only increase.** A new incarnation's number is on disk before the incarnation begins. It is higher
+//!   than all earlier ones, whatever the clock says, and higher than any number in the map. So two incarnations never
+//!   share a number.
 //! - **A vote is never forgotten silently.** If promises may be lost (both slots are bad, or a slot or the
 //!   identity is missing), the node does not start. Only a person may decide to give the vote up.
 //! - **An older program does not start on newer files.** It would ignore a map that it cannot read, but refuses an
@@ -71,14 +72,14 @@ fn slot_name(slot: Slot) -> &'static str {
     }
 }
 
-/// What a node has when its life begins.
+/// What a node has when its incarnation begins.
 #[derive(Debug)]
 pub(crate) struct Opened {
-    /// The node's id, the same in all its lives.
+    /// The node's id, the same in all its incarnations.
     pub(crate) id: NodeId,
-    /// The boot number of this life.
+    /// The boot number of this incarnation.
     pub(crate) boot: u64,
-    /// What it remembers of earlier lives.
+    /// What it remembers of earlier incarnations.
     pub(crate) remembered: Remembered,
     /// What its data says about its cluster, if it is a member and remembers no map.
     pub(crate) lost_map: Option<Holdings>,
@@ -103,13 +104,14 @@ pub(crate) struct Directory {
     path: PathBuf,
     /// Generation of the newest slot; 0 before the first write.
     generation: u64,
-    /// As it is on disk, once the life has begun.
+    /// As it is on disk, once the incarnation has begun.
     identity: StoredIdentity,
 }
 
 impl Directory {
-    /// Begins a life in `dir`, which is created if missing. Without a directory, the node is new and keeps nothing.
-    /// `random` becomes the id of a new node. Blocks until the new life is on disk; send nothing before that.
+    /// Begins an incarnation in `dir`, which is created if missing. Without a directory, the node is new and keeps
+    /// nothing. `random` becomes the id of a new node. Blocks until the new incarnation is on disk; send nothing before
+    /// that.
     ///
     /// # Errors
     /// [`StartError::Directory`], with the path and what to do.
@@ -138,9 +140,10 @@ impl Directory {
                 if remembered.known().is_some() {
                     require_rules(dir, &stored, rules)?;
                 }
-                // The map may name a higher number: a life that was given up continues under a new number without
-                // a restart.
-                let named = remembered.known().and_then(|map| map.last_life_of(id).map(|life| life.about.boot));
+                // The map may name a higher number: an incarnation that was given up continues under a new number
+                // without a restart.
+                let named =
+                    remembered.known().and_then(|map| map.last_life_of(id).map(|incarnation| incarnation.about.boot));
                 let last = last.max(named.unwrap_or(0));
                 let boot = boot_after(last, wall_ms).ok_or_else(|| directory.damaged_identity())?;
                 StoredIdentity { id, boot, version, ..new }
@@ -647,7 +650,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restarted_node_is_the_same_and_its_lives_are_numbered_upwards() {
+    fn a_restarted_node_is_the_same_and_its_incarnations_are_numbered_upwards() {
         let place = Place::new();
         let first = place.open(1000, 0xA1).unwrap();
         assert_eq!((first.id, first.boot), (NodeId(0xA1), 1000));
@@ -696,10 +699,10 @@ mod tests {
         assert_eq!(fs::read_to_string(place.file(IDENTITY)).unwrap(), newer);
     }
 
-    /// A life that was given up continued under a new number, from a clock that was ahead; then the process ended.
-    /// The number after that one must be on disk too, or two successive starts would be the same life.
+    /// An incarnation that was given up continued under a new number, from a clock that was ahead; then the process
+    /// ended. The number after that one must be on disk too, or two successive starts would be the same incarnation.
     #[test]
-    fn a_number_above_the_one_in_the_map_is_on_disk_before_the_life_begins() {
+    fn a_number_above_the_one_in_the_map_is_on_disk_before_the_incarnation_begins() {
         let place = Place::new();
         drop(place.open(5, 1).unwrap());
         let mut named = map(1);
@@ -715,7 +718,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_that_is_ahead_of_the_clock_and_restored_twice_begins_two_lives() {
+    fn a_directory_that_is_ahead_of_the_clock_and_restored_twice_begins_two_incarnations() {
         let place = Place::new();
         drop(place.open(900_000, 1).unwrap());
         let backup = fs::read(place.file(IDENTITY)).unwrap();
@@ -766,15 +769,15 @@ mod tests {
     #[test]
     fn promises_and_the_map_survive_a_restart() {
         let place = Place::new();
-        for life in 0..4 {
-            let mut opened = place.open(life, 1).unwrap();
-            if life > 0 {
-                assert_eq!(opened.remembered.voter, state(3 * life), "life {life}");
-                assert_eq!(opened.remembered.map, Some(map(life)), "life {life}");
+        for incarnation in 0..4 {
+            let mut opened = place.open(incarnation, 1).unwrap();
+            if incarnation > 0 {
+                assert_eq!(opened.remembered.voter, state(3 * incarnation), "life {incarnation}");
+                assert_eq!(opened.remembered.map, Some(map(incarnation)), "life {incarnation}");
             }
-            write_states(&mut opened.disk, 3 * life + 1..=3 * life + 3);
-            opened.disk.map(map(life + 100).encode(), None);
-            opened.disk.map(map(life + 1).encode(), None);
+            write_states(&mut opened.disk, 3 * incarnation + 1..=3 * incarnation + 3);
+            opened.disk.map(map(incarnation + 100).encode(), None);
+            opened.disk.map(map(incarnation + 1).encode(), None);
         }
     }
 

@@ -122,8 +122,11 @@ impl MapHistory {
                 });
             }
             if map.voters != before.voters {
-                let lives = map.voters.iter().filter_map(|seat| map.members.iter().rfind(|life| life.seat == *seat));
-                lines.push(MapLine::Voters(addresses(lives), map.voters.len() < before.voters.len()));
+                let incarnations = map
+                    .voters
+                    .iter()
+                    .filter_map(|seat| map.members.iter().rfind(|incarnation| incarnation.seat == *seat));
+                lines.push(MapLine::Voters(addresses(incarnations), map.voters.len() < before.voters.len()));
             }
         }
         if let Some(no) = map.sequencer().filter(|no| self.sequencer.replace(*no) != Some(*no)) {

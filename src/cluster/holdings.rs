@@ -32,8 +32,11 @@ pub(crate) struct Holdings {
 impl Holdings {
     /// What `map` expects of a node.
     pub(crate) fn of(map: &Map, node: NodeId) -> Holdings {
-        let life = map.last_life_of(node);
-        let shards = map.placements.iter().map(|placement| life.is_some_and(|life| placement.is_readable(life.no)));
+        let incarnation = map.last_life_of(node);
+        let shards = map
+            .placements
+            .iter()
+            .map(|placement| incarnation.is_some_and(|incarnation| placement.is_readable(incarnation.no)));
         let has_copies = map.has_log() && map.placements.iter().any(|placement| placement.replicas.len() > 1);
         let (cluster, seed, epoch) = (map.cluster, Some(map.seed), map.epoch);
         Holdings { cluster, seed, node, epoch, shards: shards.collect(), has_copies }

@@ -13,7 +13,7 @@ use crate::cluster::{Map, NodeNo, NodeView, ReplicationMode, SecretView};
 /// The cluster as one node sees it.
 #[derive(Clone, Debug)]
 pub struct ClusterView {
-    /// The number of this node's present life; 0 before it is admitted.
+    /// The number of this node's present incarnation; 0 before it is admitted.
     pub me: NodeNo,
     /// The map that this node has adopted. Under the replicated log, the first replica of each shard is its primary.
     pub map: Arc<Map>,

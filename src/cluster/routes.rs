@@ -28,7 +28,8 @@ pub(crate) struct Routes {
     cores: BTreeMap<NodeNo, u16>,
     /// Nodes among them that have left a moment ago, and until when they still get answers.
     departed: BTreeMap<NodeNo, Millis>,
-    /// Links by node and core. A node that has started again at the same address shares them with its former life.
+    /// Links by node and core. A node that has started again at the same address shares them with its former
+    /// incarnation.
     links: BTreeMap<(NodeNo, u16), LinkId>,
     /// Nodes to which a link has failed, until one is up again.
     broken: BTreeSet<NodeNo>,
@@ -36,7 +37,7 @@ pub(crate) struct Routes {
     accepted: BTreeMap<LinkId, (NodeNo, u64)>,
     /// By node and core: those of them that the messages of the log take.
     shared: BTreeMap<(NodeNo, u16), LinkId>,
-    /// On the first core: the links that carry letters about published messages.
+    /// On the first core: the links that carry the messages of the broker.
     pub(crate) brokers: BTreeMap<NodeNo, LinkId>,
 }
 
@@ -103,7 +104,7 @@ impl Routes {
     }
 
     /// A message of the log has come from the core of a node that owns a shard. Later ones for that core take the same
-    /// link, if the node has dialled it and knows that it leads to this life.
+    /// link, if the node has dialled it and knows that it leads to this incarnation.
     #[inline]
     pub(crate) fn share(&mut self, link: LinkId, (from, shard): (NodeNo, ShardId), own_boot: u64) {
         let is_fit = shard.0 < self.shards.get() && self.accepted.get(&link) == Some(&(from, own_boot));

@@ -39,7 +39,7 @@ pub(crate) enum ShutdownCall {
         id: u64,
         report: ShutdownReport,
     },
-    /// Only for the life `to`: a later one may have the same address.
+    /// Only for the incarnation `to`: a later one may have the same address.
     Stop {
         id: u64,
         to: u16,
@@ -128,7 +128,7 @@ mod tests {
     const ME: NodeNo = NodeNo(2);
 
     #[test]
-    fn only_an_order_for_this_life_stops_it_and_a_repeated_one_is_confirmed_without_delaying_the_end() {
+    fn only_an_order_for_this_incarnation_stops_it_and_a_repeated_one_is_confirmed_without_delaying_the_end() {
         let mut mail = ShutdownMail::default();
         assert_eq!(mail.on_call(ME, NodeNo(1), ShutdownCall::Ask { id: 7 }), Some(ShutdownEffect::Report));
         assert_eq!(mail.on_call(ME, NodeNo(3), ShutdownCall::Ask { id: 8 }), None, "one report serves both");

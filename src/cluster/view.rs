@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use gridkv_cluster::health::{ClusterFacts, HealthSurvey, HealthVerdict, NetworkFindings, ShardCounts, ShardReach};
+use gridkv_cluster::health::{ClusterFacts, HealthPoll, HealthVerdict, NetworkFindings, ShardCounts, ShardReach};
 use gridkv_cluster::ids::NodeNo;
 use gridkv_cluster::leaderless::shards::ShardStats;
 use gridkv_cluster::map::{Map, Placement};
@@ -13,7 +13,7 @@ use gridkv_net::trust::SecretStage;
 /// The cluster as one node sees it. Applications get a [`super::ClusterView`] instead.
 #[derive(Clone, Debug)]
 pub(crate) struct NodeView {
-    /// The number of this node's present life; 0 before it is admitted.
+    /// The number of this node's present incarnation; 0 before it is admitted.
     pub(crate) me: NodeNo,
     /// The map that this node has adopted.
     pub(crate) map: Arc<Map>,
@@ -76,7 +76,7 @@ impl NodeView {
 
     /// The verdict if no member had anything to report.
     pub(crate) fn verdict_by_map(&self) -> HealthVerdict {
-        HealthVerdict::of(self.facts(), &HealthSurvey::default())
+        HealthVerdict::of(self.facts(), &HealthPoll::default())
     }
 }
 

@@ -1,6 +1,6 @@
 //! What the map does not say about the members' addresses for clients: their host names, and their Sentinel ports.
 //!
-//! Core 0 asks each life of a member once. It does so only if this node has a name or such a port itself.
+//! Core 0 asks each incarnation of a member once. It does so only if this node has a name or such a port itself.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -5,7 +5,7 @@
 //! | `STATUS`, `SHARDS` | one bulk string of JSON: this node's view, and what all members report |
 //! | `MEMBERS` | JSON: this node's view |
 //! | `DRAIN id`, `UNDRAIN id` | `OK` when the map has the change; the moves follow |
-//! | `REMOVE id` | `OK`: the cluster goes on without that life of the node |
+//! | `REMOVE id` | `OK`: the cluster goes on without that incarnation of the node |
 //! | `REPAIR`, `REPAIR shard` | JSON: this node starts to compare its copies of the shards with all others |
 //! | `REPAIR-STATUS` | JSON: its progress or result |
 //! | `LINKS RESET` | how many links this node replaces, one by one, because they began with an old secret |
@@ -296,11 +296,11 @@ fn in_part(done: usize, all: usize, why: Refused) -> Refused {
 /// Whether `id` is the number or the id of a member that the list still shows, as lost.
 fn is_given_up(map: &Map, id: &[u8]) -> bool {
     let is_named = |member: &&Member| word(id, &member.no.to_string()) || word(id, &member.about.id.to_string());
-    let mut lives = map.members.iter().filter(is_named).peekable();
-    lives.peek().is_some() && lives.all(|life| life.standing == Standing::Lost)
+    let mut incarnations = map.members.iter().filter(is_named).peekable();
+    incarnations.peek().is_some() && incarnations.all(|incarnation| incarnation.standing == Standing::Lost)
 }
 
-/// Finds the member that `id` names: the number of a life, an address, or the id of a node.
+/// Finds the member that `id` names: the number of an incarnation, an address, or the id of a node.
 fn find<'a>(map: &'a Map, id: &[u8]) -> Result<&'a Member, Refused> {
     let text = String::from_utf8_lossy(id);
     if is_given_up(map, id) {
@@ -397,7 +397,7 @@ fn status(view: &NodeView, verdict: &HealthVerdict) -> Value {
     let present = map.present().count();
     let fewest = map.placements.iter().map(|placement| placement.replicas.len()).min().unwrap_or(1);
     let sum = |of: fn(&ShardStats) -> u64| view.cores.iter().map(of).sum::<u64>();
-    // By the numbers that the list of members has. A seat without a life shows its own number.
+    // By the numbers that the list of members has. A seat without an incarnation shows its own number.
     let voters = |seats: &[NodeNo]| -> Vec<u16> {
         seats.iter().map(|&seat| map.seated(seat).map_or(seat, |member| member.no).0).collect()
     };
@@ -474,7 +474,7 @@ fn fill_seconds_left(cores: &[ShardStats]) -> Option<u64> {
     cores.iter().map(|core| core.fill.seconds_left()).try_fold(0, |most, left| Some(left?.max(most)))
 }
 
-/// The number of a life; none before admission.
+/// The number of an incarnation; none before admission.
 fn number(no: NodeNo) -> Option<u16> {
     (no.0 > 0).then_some(no.0)
 }

@@ -1,7 +1,7 @@
 //! What an operator should do in the present state of the cluster: the line `to do` of `gridkv-node admin status`.
 //!
 //! A pure function of this node's view. It names addresses and commands, the worst problem first. MONITORING explains
-//! the states. Not here: what only a survey of the members shows (`troubles`).
+//! the states. Not here: what only a health poll of the members shows (`troubles`).
 
 use gridkv_cluster::health::{ClusterState, HealthVerdict};
 use gridkv_cluster::ids::NodeNo;
@@ -225,7 +225,8 @@ mod tests {
         let refused_by = Some((([10, 0, 0, 2], 7380).into(), "it has another secret".to_owned()));
         let compare = advice(&NodeView { refused_by, isolated: true, ..seen(&[1]) }).unwrap();
         assert!(compare.starts_with("compare the settings") && compare.ends_with("another secret"), "{compare}");
-        let away = whole.map.apply(&MapChange::Leave { life: NodeNo(3), returns: true }).expect("it can be spared");
+        let away =
+            whole.map.apply(&MapChange::Leave { incarnation: NodeNo(3), returns: true }).expect("it can be spared");
         let away = NodeView { map: Arc::new(away), ..seen(&[1, 2]) };
         assert_eq!(advice(&away).unwrap(), "start 10.0.0.3:7380 again, or wait until it is replaced");
         let cut_off = NodeView { isolated: true, ..seen(&[2]) };

@@ -361,7 +361,7 @@ pub(crate) mod tests {
     use std::net::SocketAddr;
     use std::sync::Arc;
 
-    use gridkv_cluster::health::{CopyBehind, HealthReport, HealthSurvey, HealthVerdict};
+    use gridkv_cluster::health::{CopyBehind, HealthPoll, HealthReport, HealthVerdict};
     use gridkv_cluster::ids::NodeNo;
     use gridkv_cluster::map::{Candidate, MapChange, Placement, ShardStep, Transition};
     use gridkv_cluster::quorum::Quorums;
@@ -417,7 +417,7 @@ pub(crate) mod tests {
 
     /// The verdict if the first node reports this.
     pub(crate) fn reported(view: &NodeView, report: HealthReport) -> HealthVerdict {
-        HealthVerdict::of(view.facts(), &HealthSurvey { reports: [(NodeNo(1), report)].into(), ..Default::default() })
+        HealthVerdict::of(view.facts(), &HealthPoll { reports: [(NodeNo(1), report)].into(), ..Default::default() })
     }
 
     /// A report that one copy on the third node is so far behind.

@@ -153,7 +153,7 @@ static NUMBERS: [Number<CoreNumbers>; 72] = [
         log.open_batches),
     number!(Counter "cluster_sequence_speculative_total" "Batches for which this node has saved a round trip.",
         log.speculative_batches),
-    number!(Counter "cluster_sequence_misses_total" "Batches that this node has had to take back by ending its era.",
+    number!(Counter "cluster_sequence_misses_total" "Batches that this node has had to take back by ending its generation.",
         log.missed_batches),
     number!(Counter "cluster_hot_key_cache_hits_total" "Reads of other nodes' keys that a cache answered.",
         log.hot_hits),

@@ -3,7 +3,7 @@
 //! Not here: the verdict itself ([`gridkv_cluster::health`]), and its words (`troubles`).
 
 use futures_channel::oneshot;
-use gridkv_cluster::health::{HealthReport, HealthSurvey, HealthVerdict, NodeFault};
+use gridkv_cluster::health::{HealthPoll, HealthReport, HealthVerdict, NodeFault};
 use gridkv_cluster::ids::NodeNo;
 
 use crate::clock::unix_ms;
@@ -16,14 +16,14 @@ use crate::data::keep::CoreLog;
 /// Asks the members that are alive in this view, and judges. It takes half a second if one of them is silent.
 pub(crate) async fn verdict(core: &CoreRc, view: &NodeView) -> HealthVerdict {
     let (to, end) = oneshot::channel();
-    core.topology.tell_control(ControlInput::Survey(view.alive.clone(), to));
+    core.topology.tell_control(ControlInput::HealthPoll(view.alive.clone(), to));
     // Only a node that ends gives no result, and it hears nobody.
-    let nobody = || HealthSurvey { silent: view.alive.clone(), ..Default::default() };
+    let nobody = || HealthPoll { silent: view.alive.clone(), ..Default::default() };
     HealthVerdict::of(view.facts(), &end.await.unwrap_or_else(|_| nobody().into()))
 }
 
 /// Gives the control plane the report that members have asked for.
-pub(crate) async fn answer_survey(core: CoreRc) {
+pub(crate) async fn answer_health_poll(core: CoreRc) {
     let mut report = of_node(&core).await;
     report.add_fault(NodeFault::CannotStart, core.topology.lifecycle.are_keys_unusable());
     core.topology.tell_control(ControlInput::Health(report));

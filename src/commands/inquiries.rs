@@ -224,18 +224,20 @@ pub(super) async fn ask_about_clients<T: DeserializeOwned + Send + 'static>(
     ids: impl IntoIterator<Item = u64>,
     about: Inquiry,
 ) -> Result<Vec<T>, Refused> {
-    let lives = BTreeSet::from_iter(ids.into_iter().filter_map(node_of_client));
+    let incarnations = BTreeSet::from_iter(ids.into_iter().filter_map(node_of_client));
     let work = async move |core: &CoreRc| {
         let Some(view) = view::seen(core) else {
             return Ok(Vec::new());
         };
-        // A node keeps its clients when it begins a new life, which has a higher number.
-        let ended = lives.iter().find(|life| view.map.present().all(|member| member.no != **life));
+        // A node keeps its clients when it begins a new incarnation, which has a higher number.
+        let ended = incarnations.iter().find(|incarnation| view.map.present().all(|member| member.no != **incarnation));
         let mut members = others(core);
-        members.retain(|member| lives.contains(&member.no) || ended.is_some_and(|life| *life < member.no));
+        members.retain(|member| {
+            incarnations.contains(&member.no) || ended.is_some_and(|incarnation| *incarnation < member.no)
+        });
         let answers = ask::<T>(core, members, &about, PATIENCE).await;
         let is_silent = |it: &&Member| it.no != view.me && answers.iter().all(|(member, _)| member.no != it.no);
-        match view.map.present().filter(|member| lives.contains(&member.no)).find(is_silent) {
+        match view.map.present().filter(|member| incarnations.contains(&member.no)).find(is_silent) {
             Some(node) => {
                 Err(format!("UNKNOWN the node of that client, {}, does not answer", node.about.client).into())
             }

@@ -86,9 +86,10 @@ pub(crate) async fn look(core: &CoreRc) -> bool {
         let part = core.cluster_part.borrow();
         part.as_ref().map(|part| (part.me(), part.log().map_or(0, |log| log.stats().returning as usize)))
     };
-    let (lives, returning): (Vec<_>, Vec<_>) = each_core(core, adopted).await.into_iter().flatten().unzip();
-    // A core knows what its copies are worth only when it has adopted this life.
-    let seen = seen.filter(|(view, _)| !serves_nothing(view) && lives.iter().all(|life| *life == view.me));
+    let (incarnations, returning): (Vec<_>, Vec<_>) = each_core(core, adopted).await.into_iter().flatten().unzip();
+    // A core knows what its copies are worth only when it has adopted this incarnation.
+    let seen = seen
+        .filter(|(view, _)| !serves_nothing(view) && incarnations.iter().all(|incarnation| *incarnation == view.me));
     let ready = seen.as_ref().and_then(|(view, member_for)| {
         // A copy that is back from disk cannot stand in for another one until it has caught up.
         let behind = if view.map.repairs_disks() { returning.iter().sum() } else { 0 };

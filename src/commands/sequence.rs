@@ -1,6 +1,6 @@
 //! What `admin status` says about [the sequence](gridkv_cluster::generation) and about the order of pipelines.
 //!
-//! Not here: the warning of a sequencer at its limit, which a survey brings (`troubles`).
+//! Not here: the warning of a sequencer at its limit, which a health poll brings (`troubles`).
 
 use gridkv_cluster::health::{HealthVerdict, ShardCondition};
 use gridkv_cluster::map::{GenerationStage, Map};

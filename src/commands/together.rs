@@ -28,7 +28,7 @@ use crate::clients::Caller;
 use crate::clock::unix_ms;
 use crate::coordinate::layout;
 use crate::cores::CoreRc;
-use crate::data::layout::ShardSurvey;
+use crate::data::layout::ShardCensus;
 
 /// How long a rule that an operator has removed is not learned again.
 const BARRED_BY_OPERATOR: Millis = 24 * 60 * 60 * 1000;
@@ -54,7 +54,7 @@ pub(super) async fn answer(
             // The learner asks in the same way.
             if is_learning
                 && !layout.is_changing()
-                && layout::survey(core, &[], true).await.is_ok_and(|all| all.iter().any(|it| it.has_feed_readers))
+                && layout::census(core, &[], true).await.is_ok_and(|all| all.iter().any(|it| it.has_feed_readers))
             {
                 list["waits_for_feed"] = true.into();
             }
@@ -126,7 +126,7 @@ pub(super) async fn sizes(core: &CoreRc, layout: &GroupLayout) -> Result<Vec<Gro
     if sets.is_empty() || !core.topology.owners.spans() && core.topology.flushes.is_shared() {
         return Ok(Vec::new());
     }
-    Ok(ShardSurvey::sum(&layout::survey(core, &sets, false).await?))
+    Ok(ShardCensus::sum(&layout::census(core, &sets, false).await?))
 }
 
 /// The rules, with those sizes. `shows_keys` adds the hot key of each learned one.

@@ -1,4 +1,5 @@
-//! The words for what a survey has found: what is wrong with which member, and what an operator should do about it.
+//! The words for what a health poll has found: what is wrong with which member, and what an operator should do about
+//! it.
 //!
 //! Not here: advice that follows from the map and from gossip (`advice`).
 
@@ -164,7 +165,7 @@ pub(super) fn list(addresses: impl Iterator<Item = SocketAddr>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use gridkv_cluster::health::{ClusterState, HealthReport, HealthSurvey};
+    use gridkv_cluster::health::{ClusterState, HealthPoll, HealthReport};
 
     use super::*;
     use crate::commands::advice::next_steps;
@@ -212,7 +213,7 @@ mod tests {
     #[test]
     fn silent_members_are_no_reason_to_accept_a_loss() {
         let (view, silent) = (three(), [NodeNo(1), NodeNo(3)].into());
-        let verdict = HealthVerdict::of(view.facts(), &HealthSurvey { silent, ..Default::default() });
+        let verdict = HealthVerdict::of(view.facts(), &HealthPoll { silent, ..Default::default() });
         assert_eq!(verdict.state, ClusterState::Blocked);
         let to_do = next_steps(&view, &verdict).unwrap();
         assert!(to_do.starts_with("check 10.0.0.1:7380, 10.0.0.3:7380, which") && !to_do.contains("loss"), "{to_do}");

@@ -26,8 +26,8 @@ use crate::cluster::Level;
 use crate::cluster::requests::level_of;
 use crate::cores::CoreRc;
 use crate::cores::gather::begin_on_core;
-use crate::data::atomic::lending::KeysOnLoan;
-use crate::data::atomic::{LentKeys, WorkHalt, WorkResult, in_database};
+use crate::data::atomic::remote_reads::RemoteRead;
+use crate::data::atomic::{RemoteKeys, WorkHalt, WorkResult, in_database};
 
 /// Most keys of a round, and most bytes that one core copies for it.
 const MOST_KEYS: usize = 1024;
@@ -63,32 +63,32 @@ impl LendingCore {
         shows
     }
 
-    fn lend(&mut self, core: &CoreRc) -> Option<KeysOnLoan> {
+    fn lend(&mut self, core: &CoreRc) -> Option<RemoteRead> {
         self.judge(core).then_some(())?;
-        let (state, mut loan, mut copied) = (&mut *core.state.borrow_mut(), KeysOnLoan::default(), 0);
+        let (state, mut remote_read, mut copied) = (&mut *core.state.borrow_mut(), RemoteRead::default(), 0);
         for (hash, key) in &self.keys {
             state.store.note_uses(*hash, key, 1, state.now);
             let entry = state.store.lend(key.clone(), true, state.now).ok()?;
             copied += entry.copied_bytes();
-            loan.entries.push((copied <= MOST_COPIED).then_some(entry)?);
+            remote_read.entries.push((copied <= MOST_COPIED).then_some(entry)?);
         }
         self.lent_at = state.now;
-        Some(loan)
+        Some(remote_read)
     }
 }
 
-/// Whether work only reads; and whether it needs loans, because no shard can answer its part alone.
+/// Whether work only reads; and whether it needs remote reads, because no shard can answer its part alone.
 fn demands(core: &CoreRc, placed: &PlacedWork) -> (bool, bool) {
     let is_spread = placed.keys.shard(core.topology.owners.keyspace()).is_none();
     let mut only_reads = Transaction::read(&placed.work.packed).is_ok_and(|steps| steps.watched().next().is_none());
-    let mut needs_loans = !placed.work.sources.is_empty();
+    let mut needs_remote_reads = !placed.work.sources.is_empty();
     Transaction::each_command(&placed.work.packed, |spec, _| {
         only_reads &= matches!(spec.atomic_role(), AtomicRole::Keyed | AtomicRole::Script)
             && spec.flags.contains(Flags::READONLY)
             && !spec.flags.contains(Flags::BLOCKING);
-        needs_loans |= is_spread && spec.route == Route::Shard || spec.has_patterns();
+        needs_remote_reads |= is_spread && spec.route == Route::Shard || spec.has_patterns();
     });
-    (only_reads, needs_loans)
+    (only_reads, needs_remote_reads)
 }
 
 /// Whether this is a transaction of reads that the shards of this node may answer under leases.
@@ -124,7 +124,7 @@ impl<'a> LeasedWork<'a> {
     }
 
     /// The keys as they were at one moment during this call, and its time. None has expired by then.
-    async fn borrow(&self) -> Option<(Vec<KeysOnLoan>, Millis)> {
+    async fn borrow(&self) -> Option<(Vec<RemoteRead>, Millis)> {
         let (owners, first, mut by_core) = (&self.core.topology.owners, &self.works[0], BTreeMap::<_, Vec<_>>::new());
         for key in &self.keys {
             let hash = owners.keyspace().locate(key);
@@ -135,10 +135,10 @@ impl<'a> LeasedWork<'a> {
                 LendingCore { keys, read: LeasedRead::new(level_of(first.level), first.layout), lent_at: 0 };
             begin_on_core(self.core, at, move |core| Some((lender.lend(core)?, core.logged(), (at, lender))))
         };
-        let (mut loans, mut syncs, mut lenders) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut remote_reads, mut syncs, mut lenders) = (Vec::new(), Vec::new(), Vec::new());
         for answer in Vec::from_iter(by_core.into_iter().map(ask)) {
-            let (loan, logged, lender) = answer.await.ok()??;
-            loans.push(loan);
+            let (remote_read, logged, lender) = answer.await.ok()??;
+            remote_reads.push(remote_read);
             syncs.push(logged);
             lenders.push(lender);
         }
@@ -154,17 +154,17 @@ impl<'a> LeasedWork<'a> {
         for logged in syncs {
             logged.await.then_some(())?;
         }
-        Some((loans, now))
+        Some((remote_reads, now))
     }
 
     /// Runs the works on their keys. The results count unless `lent` is doomed.
-    async fn run_on(&self, lent: &mut LentKeys) -> Option<Vec<Result<WorkResult, WorkHalt>>> {
-        let (core, (loans, now), mut memory) = (self.core, self.borrow().await?, Reservation::default());
+    async fn run_on(&self, lent: &mut RemoteKeys) -> Option<Vec<Result<WorkResult, WorkHalt>>> {
+        let (core, (remote_reads, now), mut memory) = (self.core, self.borrow().await?, Reservation::default());
         // The scratch store has a second copy.
-        let bytes = 2 * loans.iter().map(KeysOnLoan::copied_bytes).sum::<usize>();
+        let bytes = 2 * remote_reads.iter().map(RemoteRead::copied_bytes).sum::<usize>();
         let budget = core.state.borrow().mesh.budget().clone();
         (bytes <= FREE_BYTES || budget.grant(&mut memory, MemoryNeed::of(bytes), Urgency::Next)).then_some(())?;
-        lent.add(loans, &[]);
+        lent.add(remote_reads, &[]);
         (lent.now_us, lent.is_leased) = (now * 1000, true);
         let mut store = lent.in_store(&mut core.state.borrow_mut(), now);
         while !store.prepare(&self.works[0].work) {
@@ -182,7 +182,7 @@ impl<'a> LeasedWork<'a> {
     pub(super) async fn run(&mut self) -> Option<RoundResults> {
         let (began, seed) = (Instant::now(), random_seed());
         for _ in 0..MOST_RUNS {
-            let mut lent = LentKeys::new(seed, false, true);
+            let mut lent = RemoteKeys::new(seed, false, true);
             let mut results = self.run_on(&mut lent).await?;
             if !lent.is_doomed() {
                 results.pop_if(|last| match last {

@@ -54,15 +54,15 @@ pub(crate) struct CallParcel {
 
 /// What the caller of a single request wants besides its reply.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct CallWishes {
+pub(crate) struct CallHints {
     /// A stamp of the key, for its read cache.
     pub(crate) stamp: bool,
     /// A shared copy of the key.
     pub(crate) copy: bool,
 }
 
-impl CallWishes {
-    pub(crate) const NONE: CallWishes = CallWishes { stamp: false, copy: false };
+impl CallHints {
+    pub(crate) const NONE: CallHints = CallHints { stamp: false, copy: false };
 }
 
 /// The stamp for the read cache of a single `Get` or `Set`.
@@ -132,12 +132,12 @@ impl CallParcel {
     pub(crate) fn single(
         head: FrameHead,
         (key, request): (&[u8], &Request<'_>),
-        wishes: CallWishes,
+        hints: CallHints,
     ) -> (ReplyTicket, ReplyTo) {
         CallParcel::open(None, |parcel| {
             request.write(head, &mut parcel.frames);
-            (parcel.wants_copy, parcel.stop_at) = (wishes.copy, None);
-            match (wishes.stamp.then_some(key), request) {
+            (parcel.wants_copy, parcel.stop_at) = (hints.copy, None);
+            match (hints.stamp.then_some(key), request) {
                 (None, _) => {}
                 (_, Request::Get(_)) => parcel.stamp = CallStamp::BeforeGet,
                 (_, Request::Set(..)) => parcel.stamp = CallStamp::AfterSet,
@@ -297,7 +297,7 @@ pub(crate) mod tests {
     use super::*;
 
     pub(crate) fn get(key: &[u8]) -> (ReplyTicket, ReplyTo) {
-        CallParcel::single(FrameHead::default(), (key, &Request::Get(key)), CallWishes::NONE)
+        CallParcel::single(FrameHead::default(), (key, &Request::Get(key)), CallHints::NONE)
     }
 
     #[test]

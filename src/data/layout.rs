@@ -7,12 +7,12 @@ use std::sync::atomic::Ordering;
 
 use gridkv_engine::Millis;
 use gridkv_engine::hash::{KeyHash, ShardId};
-use gridkv_engine::store::{GroupSize, LentEntry, MovingKeys, Store};
+use gridkv_engine::store::{GroupSize, MovingKeys, RemoteEntry, Store};
 use gridkv_engine::together::TogetherRules;
 use gridkv_engine::together::layout::{GroupLayout, RuleSet};
 
 use super::CoreState;
-use super::atomic::lending::KeysOnLoan;
+use super::atomic::remote_reads::RemoteRead;
 use super::blocked::call::Interruption;
 use super::share::MOST_SHARED;
 use crate::config::settings::Settings;
@@ -37,24 +37,24 @@ impl CoreState {
 }
 
 /// Lends the keys of the next step of a move. The one number is the position behind them, if there is one.
-pub(crate) fn sweep(store: &mut Store, layout: &GroupLayout) -> Result<KeysOnLoan, String> {
+pub(crate) fn sweep(store: &mut Store, layout: &GroupLayout) -> Result<RemoteRead, String> {
     let MovingKeys { entries, next } = store.lend_moving(layout).map_err(|error| error.to_string())?;
-    Ok(KeysOnLoan { entries, names: Vec::new(), numbers: Vec::from_iter(next.map(|next| next.0)) })
+    Ok(RemoteRead { entries, names: Vec::new(), numbers: Vec::from_iter(next.map(|next| next.0)) })
 }
 
 /// Whether that is more than a log should get at once.
-pub(crate) fn is_too_large(loan: &KeysOnLoan) -> bool {
-    loan.entries.iter().map(LentEntry::bytes).sum::<usize>() > MOST_SHARED
+pub(crate) fn is_too_large(loan: &RemoteRead) -> bool {
+    loan.entries.iter().map(RemoteEntry::bytes).sum::<usize>() > MOST_SHARED
 }
 
 /// What [`sweep`] has lent.
-pub(crate) fn swept(KeysOnLoan { entries, numbers, .. }: KeysOnLoan) -> MovingKeys {
+pub(crate) fn swept(RemoteRead { entries, numbers, .. }: RemoteRead) -> MovingKeys {
     MovingKeys { entries, next: numbers.first().copied().map(KeyHash) }
 }
 
 /// What one copy of a shard says about some sets of rules, and about its node.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct ShardSurvey {
+pub(crate) struct ShardCensus {
     /// One for each set.
     pub(crate) sizes: Vec<GroupSize>,
     /// As [`memory_of`].
@@ -71,7 +71,7 @@ pub(crate) fn memory_of(store: &Store, settings: &Settings) -> (u64, u64) {
     (used, settings.config.max_memory)
 }
 
-impl ShardSurvey {
+impl ShardCensus {
     /// The bytes that ask for it.
     pub(crate) fn question(sets: &[RuleSet]) -> Vec<u8> {
         let mut bytes = Vec::new();
@@ -84,16 +84,16 @@ impl ShardSurvey {
         shard: ShardId,
         mut question: &[u8],
         now: Millis,
-    ) -> ShardSurvey {
+    ) -> ShardCensus {
         let sets = Vec::from_iter(std::iter::from_fn(|| RuleSet::take(&mut question)).take(u8::MAX.into()));
         let has_feed_readers = now < settings.facts.feed_read_at.load(Ordering::Relaxed) + FEED_IN_USE;
-        ShardSurvey { sizes: store.survey(shard, &sets), memory: memory_of(store, settings), has_feed_readers }
+        ShardCensus { sizes: store.census(shard, &sets), memory: memory_of(store, settings), has_feed_readers }
     }
 
     /// The sizes of each set in all these shards.
-    pub(crate) fn sum(surveys: &[ShardSurvey]) -> Vec<GroupSize> {
-        let mut sums = vec![GroupSize::default(); surveys.first().map_or(0, |survey| survey.sizes.len())];
-        for (nth, size) in surveys.iter().flat_map(|survey| survey.sizes.iter().enumerate()) {
+    pub(crate) fn sum(censuses: &[ShardCensus]) -> Vec<GroupSize> {
+        let mut sums = vec![GroupSize::default(); censuses.first().map_or(0, |census| census.sizes.len())];
+        for (nth, size) in censuses.iter().flat_map(|census| census.sizes.iter().enumerate()) {
             sums[nth] = GroupSize {
                 keys: sums[nth].keys.saturating_add(size.keys),
                 bytes: sums[nth].bytes.saturating_add(size.bytes),
@@ -109,11 +109,11 @@ impl ShardSurvey {
     }
 
     /// `None` unless the bytes are about so many sets.
-    pub(crate) fn read(bytes: &[u8], sets: usize) -> Option<ShardSurvey> {
+    pub(crate) fn read(bytes: &[u8], sets: usize) -> Option<ShardCensus> {
         let numbers = Vec::from_iter(bytes.as_chunks().0.iter().copied().map(u64::from_le_bytes));
         let ([readers, used, limit], sizes) =
             numbers.split_first_chunk().filter(|_| bytes.len() == 8 * (3 + 2 * sets))?;
         let sizes = sizes.as_chunks().0.iter().map(|&[keys, bytes]| GroupSize { keys, bytes }).collect();
-        Some(ShardSurvey { sizes, memory: (*used, *limit), has_feed_readers: *readers != 0 })
+        Some(ShardCensus { sizes, memory: (*used, *limit), has_feed_readers: *readers != 0 })
     }
 }

@@ -20,7 +20,7 @@ use gridkv_engine::Millis;
 use gridkv_engine::database::{Database, DatabaseSet};
 use gridkv_engine::disk::JointChange;
 use gridkv_engine::hash::{KeyHash, NumberMap};
-use gridkv_engine::store::{LentEntry, Store};
+use gridkv_engine::store::{RemoteEntry, Store};
 use gridkv_net::budget::{MemoryNeed, Reservation};
 use gridkv_net::mesh::CoreId;
 use gridkv_net::resp::Protocol;
@@ -157,7 +157,7 @@ pub(crate) enum LocalShare {
     /// Packed commands, with whether their replies may be refused.
     Commands(Vec<u8>, Protocol, bool),
     /// It flushes the databases of a bit set, and then takes these changes over.
-    Changes(DatabaseSet, Vec<LentEntry>),
+    Changes(DatabaseSet, Vec<RemoteEntry>),
     /// It gives its shards a flush mark.
     BeginFlush(Database),
     /// As [`ShareRequest::Publishing`](super::share::ShareRequest::Publishing).
@@ -355,7 +355,7 @@ mod tests {
             term: 0,
             layout: 0,
             patience_ms: 0,
-            life: NodeNo(0),
+            incarnation: NodeNo(0),
             anchor: ShardId(0),
         };
         LocalTry::new(Arc::new(terms), txn.seniority())

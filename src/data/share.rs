@@ -9,7 +9,7 @@
 //!                                 lend               field: listings │ fields: inner keys
 //!                                 works              fields: atomic work
 //!                                 layout             u8 whether it waits for a lock
-//!                                 sweep, survey      a layout; sets of rules
+//!                                 sweep, census      a layout; sets of rules
 //!                                 prepare            u8 protocol │ u8 flags │ u64 rehearsed, time, before, at │
 //!                                                    field: inner keys │ a check
 //!                                 commands at        u8 protocol │ u8 is limited │ u64 time │ packed transaction
@@ -69,8 +69,8 @@ pub(crate) enum ShareRequest<'a> {
     Layout { is_final: bool },
     /// Lends the keys of the next step of a layout's move, like `Lend`.
     Sweep(&'a [u8]),
-    /// The reply is a [`ShardSurvey`](super::layout::ShardSurvey).
-    Survey(&'a [u8]),
+    /// The reply is a [`ShardCensus`](super::layout::ShardCensus).
+    Census(&'a [u8]),
     /// If it passes, the reply is a [`PreparedShare`], and then that of its check.
     Prepare(Preparation<'a>),
     /// As `Commands`, at the time of their transaction.
@@ -175,7 +175,7 @@ impl<'a> ShareRequest<'a> {
             ShareRequest::Works(works) => ([6, 0, 0], works),
             ShareRequest::Layout { is_final } => ([7, is_final.into(), 0], &[]),
             ShareRequest::Sweep(layout) => ([8, 0, 0], layout),
-            ShareRequest::Survey(question) => ([9, 0, 0], question),
+            ShareRequest::Census(question) => ([9, 0, 0], question),
             ShareRequest::Prepare(Preparation {
                 check,
                 keys,
@@ -234,7 +234,7 @@ impl<'a> ShareRequest<'a> {
             6 => ShareRequest::Works(rest),
             7 => ShareRequest::Layout { is_final: first != 0 },
             8 => ShareRequest::Sweep(rest),
-            9 => ShareRequest::Survey(rest),
+            9 => ShareRequest::Census(rest),
             10 => {
                 let [rehearsed, time, before, at] = take_numbers(&mut rest)?;
                 let (keys, check) = (take_field(&mut rest)?, rest);
@@ -355,11 +355,11 @@ pub(crate) const READ_TOO_LARGE: u8 = 2;
 #[cfg(test)]
 mod tests {
     use gridkv_engine::hash::Keyspace;
-    use gridkv_engine::store::{CaptureQuestion, GroupSize, LentEntry};
+    use gridkv_engine::store::{CaptureQuestion, GroupSize, RemoteEntry};
 
     use super::*;
-    use crate::data::atomic::lending::{KeyListing, KeysOnLoan, ListingExtent};
-    use crate::data::layout::ShardSurvey;
+    use crate::data::atomic::remote_reads::{KeyListing, ListingExtent, RemoteRead};
+    use crate::data::layout::ShardCensus;
     use crate::recorded::{assert_each_variant, assert_recorded};
 
     #[test]
@@ -377,7 +377,7 @@ mod tests {
             Works(b"works"),
             Layout { is_final: true },
             Sweep(b"layout"),
-            Survey(b"rules"),
+            Census(b"rules"),
         ];
         let (check, keys) = (&b"check"[..], Some(&b"keys"[..]));
         let preparation = Preparation {
@@ -420,7 +420,7 @@ mod tests {
             Works(_),
             Layout { .. },
             Sweep(_),
-            Survey(_),
+            Census(_),
             Prepare(_),
             CommandsAt { .. },
             Publishing { .. },
@@ -461,15 +461,15 @@ mod tests {
     }
 
     #[test]
-    fn listings_loans_and_surveys_have_their_recorded_bytes() {
+    fn listings_loans_and_censuses_have_their_recorded_bytes() {
         let listing = |extent| KeyListing { database: Database::new(3).unwrap(), extent }.to_bytes();
-        let absent = |key: u8| LentEntry::read_all(&[4, 0, 1, 0, key, 0], Keyspace::default(), false).unwrap();
-        let (mut loan, mut survey) = (Vec::new(), Vec::new());
-        KeysOnLoan { entries: absent(b'a'), names: absent(b'b'), numbers: vec![7] }.write(&mut loan);
+        let absent = |key: u8| RemoteEntry::read_all(&[4, 0, 1, 0, key, 0], Keyspace::default(), false).unwrap();
+        let (mut loan, mut census) = (Vec::new(), Vec::new());
+        RemoteRead { entries: absent(b'a'), names: absent(b'b'), numbers: vec![7] }.write(&mut loan);
         let sizes = vec![GroupSize { keys: 4, bytes: 5 }];
-        ShardSurvey { sizes, memory: (2, 3), has_feed_readers: true }.write(&mut survey);
+        ShardCensus { sizes, memory: (2, 3), has_feed_readers: true }.write(&mut census);
         let [count, matching] = [ListingExtent::Count, ListingExtent::Matching(b"k*".into())].map(listing);
-        let samples = [count, matching, loan, survey, vec![READ_DONE, READ_REFUSED, READ_TOO_LARGE]];
+        let samples = [count, matching, loan, census, vec![READ_DONE, READ_REFUSED, READ_TOO_LARGE]];
         assert_recorded("share-payloads-8.txt", &samples, |bytes, to| to.extend(bytes));
     }
 }

@@ -27,7 +27,7 @@ use crate::clients::Caller;
 use crate::cluster::requests::level_word;
 use crate::cores::CoreRc;
 use crate::cores::inbox::CoreMessage;
-use crate::data::calls::CallWishes;
+use crate::data::calls::CallHints;
 use crate::data::flush::{NO_FLUSH, empties};
 use crate::data::pace::SLICE;
 use crate::data::replies::OwnedReply;
@@ -246,7 +246,7 @@ impl<'a> CommandCall<'a> {
             Ok(RequestPlan::Owner(hash)) => {
                 let key = words[spec.keys(words).next().expect("it has an owner")];
                 let request = Request::Command(spec, words, Some(PROTOCOL));
-                match db.hop((owners.owner_of(hash), hash, key), level, &request, CallWishes::NONE).await?.0 {
+                match db.hop((owners.owner_of(hash), hash, key), level, &request, CallHints::NONE).await?.0 {
                     OwnedReply { bytes, rest: Some(rest), .. } => with_rest(bytes.into(), *rest).await?,
                     reply => return CommandReply::of(reply),
                 }

@@ -19,7 +19,7 @@ use gridkv_net::request::Request;
 use crate::cores::inbox::{CoreInbox, CoreMessage};
 use crate::cores::lanes::LaneWork;
 use crate::cores::{CoreRc, spawn_counted};
-use crate::data::calls::{CallParcel, CallPlace, CallWishes, ReplyTicket};
+use crate::data::calls::{CallHints, CallParcel, CallPlace, ReplyTicket};
 use crate::data::replies::OwnedReply;
 use crate::data::{LOCAL, buffers};
 use crate::handle::blocking::refuse_deadlock;
@@ -141,7 +141,7 @@ impl GridKv {
         (core, hash, key): OwnedKey<'_>,
         level: u32,
         request: &Request<'_>,
-        wishes: CallWishes,
+        hints: CallHints,
     ) -> Hop<'_> {
         let (inbox, spin) = (&self.topology().inboxes[core.index()], self.running.spin.min(waiting::SPIN));
         refuse_deadlock(inbox);
@@ -151,7 +151,7 @@ impl GridKv {
             return Hop { sent, number, place: CallPlace::NOWHERE, spin, may_park, step: HopStep::Fail(error.into()) };
         }
         let head = FrameHead { conn: LOCAL, hash: hash.0, level, ..FrameHead::default() };
-        let (ticket, call) = CallParcel::single(head, (key, request), wishes);
+        let (ticket, call) = CallParcel::single(head, (key, request), hints);
         let place = call.place();
         let mark = match request {
             Request::Get(_) => None,

@@ -61,7 +61,7 @@ use crate::coordinate::{all_shards, pass_read_barriers};
 use crate::cores::topology::Topology;
 use crate::cores::{CoreRc, spawn_guarded};
 use crate::data::buffers;
-use crate::data::calls::CallWishes;
+use crate::data::calls::CallHints;
 use crate::data::replies::OwnedReply;
 use crate::executor;
 use crate::handle::blocking::Blocking;
@@ -342,14 +342,14 @@ impl GridKv {
         let (key, value) = (key.as_ref(), value.as_ref());
         check_value(value)?;
         let posted =
-            if options.get { Err(CallWishes::NONE) } else { self.post(key, &ShortWrite::Set(value, &options)).await };
-        let wishes = match posted {
+            if options.get { Err(CallHints::NONE) } else { self.post(key, &ShortWrite::Set(value, &options)).await };
+        let hints = match posted {
             Ok(applied) => return Ok(SetOutcome { applied: applied != 0, previous: None }),
-            Err(wishes) => wishes,
+            Err(hints) => hints,
         };
         let level = level_word(options.level);
         let args = SetArgs::new(options);
-        let reply = self.run_wishing(key, &args.words(key, value), level, wishes).await?;
+        let reply = self.run_with_hints(key, &args.words(key, value), level, hints).await?;
         args.outcome(reply)
     }
 
@@ -361,7 +361,7 @@ impl GridKv {
         let key = key.as_ref();
         match self.post(key, &ShortWrite::Delete).await {
             Ok(existed) => Ok(existed != 0),
-            Err(wishes) => Ok(self.ask(key, 0, Request::Delete(key), wishes).await?.integer()? != 0),
+            Err(hints) => Ok(self.ask(key, 0, Request::Delete(key), hints).await?.integer()? != 0),
         }
     }
 
@@ -379,7 +379,7 @@ impl GridKv {
         self.before_reading_at(level).await?;
         match self.cached_value(key, level) {
             CacheLookup::Hit(value) => Ok(value),
-            CacheLookup::Miss(wishes) => Box::pin(self.fetch_value(key, level_word(level), wishes)).await,
+            CacheLookup::Miss(hints) => Box::pin(self.fetch_value(key, level_word(level), hints)).await,
         }
     }
 
@@ -429,8 +429,8 @@ impl GridKv {
         let key = key.as_ref();
         match self.post(key, &ShortWrite::Add(by, None)).await {
             Ok(sum) => Ok(sum),
-            Err(wishes) => {
-                self.run_wishing(key, &[b"INCRBY", key, by.to_string().as_bytes()], 0, wishes).await?.integer()
+            Err(hints) => {
+                self.run_with_hints(key, &[b"INCRBY", key, by.to_string().as_bytes()], 0, hints).await?.integer()
             }
         }
     }
@@ -457,13 +457,13 @@ impl GridKv {
     /// As [`GridKv::incr`].
     pub async fn incr_with_ttl(&self, key: impl AsRef<[u8]>, by: i64, ttl: Duration) -> Result<i64, Error> {
         let key = key.as_ref();
-        let wishes = match self.post(key, &ShortWrite::Add(by, Some(ttl))).await {
+        let hints = match self.post(key, &ShortWrite::Add(by, Some(ttl))).await {
             Ok(sum) => return Ok(sum),
-            Err(wishes) => wishes,
+            Err(hints) => hints,
         };
         let key: &[u8] = &self.names().inner(key);
         let packed = counting(key, by, ttl);
-        counted(self.ask(key, 0, Request::Exec(&packed, Protocol::Resp2), wishes).await?)
+        counted(self.ask(key, 0, Request::Exec(&packed, Protocol::Resp2), hints).await?)
     }
 
     /// Subtracts `by`; see [`GridKv::incr`].
@@ -474,8 +474,8 @@ impl GridKv {
         let key = key.as_ref();
         match self.post(key, &ShortWrite::Subtract(by)).await {
             Ok(sum) => Ok(sum),
-            Err(wishes) => {
-                self.run_wishing(key, &[b"DECRBY", key, by.to_string().as_bytes()], 0, wishes).await?.integer()
+            Err(hints) => {
+                self.run_with_hints(key, &[b"DECRBY", key, by.to_string().as_bytes()], 0, hints).await?.integer()
             }
         }
     }
@@ -674,18 +674,18 @@ impl GridKv {
 
     /// Runs one command of the command table on the owner of `key`.
     fn run(&self, key: &[u8], args: &[&[u8]]) -> impl Future<Output = Result<OwnedReply, Error>> + use<'_> {
-        self.run_wishing(key, args, 0, CallWishes::NONE)
+        self.run_with_hints(key, args, 0, CallHints::NONE)
     }
 
     /// As [`GridKv::run`], with a consistency level in the encoding of a frame head.
-    fn run_wishing(
+    fn run_with_hints(
         &self,
         key: &[u8],
         args: &[&[u8]],
         level: u32,
-        wishes: CallWishes,
+        hints: CallHints,
     ) -> impl Future<Output = Result<OwnedReply, Error>> + use<'_> {
-        self.ask(key, level, Request::Command(spec_of(args), args, None), wishes)
+        self.ask(key, level, Request::Command(spec_of(args), args, None), hints)
     }
 
     /// Sends one request to the core that owns `key`. The future waits for the reply; poll it at once.
@@ -695,22 +695,22 @@ impl GridKv {
         key: &[u8],
         level: u32,
         request: Request<'_>,
-        wishes: CallWishes,
+        hints: CallHints,
     ) -> impl Future<Output = Result<OwnedReply, Error>> + use<'_> {
         let mut hop = match self.names().differ_in(key, &request) {
-            true => self.hop_renamed(key, level, request, wishes),
-            false => self.hop(self.locate(key), level, &request, wishes),
+            true => self.hop_renamed(key, level, request, hints),
+            false => self.hop(self.locate(key), level, &request, hints),
         };
         poll_fn(move |cx| Pin::new(&mut hop).poll(cx).map_ok(|(reply, _)| reply))
     }
 
     /// For keys whose inner key differs.
     #[cold]
-    fn hop_renamed(&self, key: &[u8], level: u32, request: Request<'_>, wishes: CallWishes) -> Hop<'_> {
+    fn hop_renamed(&self, key: &[u8], level: u32, request: Request<'_>, hints: CallHints) -> Hop<'_> {
         let names = self.names();
         let (key, args) = (names.inner(key), names.inner_arguments(&request));
         let args: Vec<&[u8]> = args.iter().map(AsRef::as_ref).collect();
-        self.hop(self.locate(&key), level, &renamed(request, &key, &args), wishes)
+        self.hop(self.locate(&key), level, &renamed(request, &key, &args), hints)
     }
 
     /// Sends each batch that is not empty to the core of its position, and returns the replies.

@@ -16,7 +16,7 @@ use gridkv_net::resp::Protocol;
 use super::collections::{CollectionCall, ReplyReader};
 use super::{call, check_key};
 use crate::cluster::requests::level_word;
-use crate::data::calls::CallWishes;
+use crate::data::calls::CallHints;
 use crate::{Blocking, CommandReply, Error, GridKv, Level};
 
 /// As for a connection.
@@ -101,7 +101,7 @@ impl TransactionBuilder {
             let located = self.db.locate(&key);
             let version = self
                 .db
-                .hop(located, level_word(self.level), &Request::Version(&key), CallWishes::NONE)
+                .hop(located, level_word(self.level), &Request::Version(&key), CallHints::NONE)
                 .await?
                 .0
                 .value()?;
@@ -173,7 +173,7 @@ impl TransactionBuilder {
             let reply = match (db.topology().owners.plan_transaction(db.sharing(), &queue, &watched, false), first) {
                 (Err(_), _) => return Err(Error::CrossShard),
                 (Ok(TransactionPlan::Owner(_)), Some(first)) => {
-                    db.hop(first, level_word(level), &Request::Exec(&packed, Protocol::Resp2), CallWishes::NONE)
+                    db.hop(first, level_word(level), &Request::Exec(&packed, Protocol::Resp2), CallHints::NONE)
                         .await?
                         .0
                         .bytes

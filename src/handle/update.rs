@@ -138,8 +138,8 @@ impl GridKv {
             check_value(expected)?;
             return match self.post(key, &ShortWrite::Replace(expected, None)).await {
                 Ok(deleted) => Ok(deleted != 0),
-                Err(wishes) => {
-                    Ok(self.run_wishing(key, &[b"DELIFEQ", key, expected], 0, wishes).await?.integer()? != 0)
+                Err(hints) => {
+                    Ok(self.run_with_hints(key, &[b"DELIFEQ", key, expected], 0, hints).await?.integer()? != 0)
                 }
             };
         };
@@ -154,12 +154,12 @@ impl GridKv {
         options: SetOptions,
     ) -> Result<bool, Error> {
         check_value(expected).and(check_value(value))?;
-        let wishes = match self.post(key, &ShortWrite::Replace(expected, Some((value, options.ttl)))).await {
+        let hints = match self.post(key, &ShortWrite::Replace(expected, Some((value, options.ttl)))).await {
             Ok(applied) => return Ok(applied != 0),
-            Err(wishes) => wishes,
+            Err(hints) => hints,
         };
         let args = SetArgs::new(options);
         let words = [&args.words(key, value)[..], &[b"IFEQ", expected]].concat();
-        Ok(args.outcome(self.run_wishing(key, &words, 0, wishes).await?)?.applied)
+        Ok(args.outcome(self.run_with_hints(key, &words, 0, hints).await?)?.applied)
     }
 }

@@ -1,18 +1,19 @@
-//! Routes messages between cores and nodes. Pure: letters in, letters out.
+//! Routes messages between cores and nodes. Pure: it only takes and returns [`BrokerMessage`]s.
 //!
 //! ```text
 //!   core 1 ──┐                      ┌── core 1        The cores of a node are all neighbours, and so are the first
-//!     │    core 0 ═══ link ═══ core 0     │           cores of all nodes. A first core passes letters from one of
+//!     │    core 0 ═══ link ═══ core 0     │           cores of all nodes. A first core passes messages from one of
 //!   core 2 ──┘                      └── core 2        these groups to the other, never within one.
 //! ```
 //!
 //! So there is one way between any two cores: a message arrives at most once, and in its publisher's order. Each broker
 //! tells its neighbours how many subscribers they reach through it, and sends a message only where there are any.
 //!
-//! A *round* of `Ask` and `Answer` shows that all cores in reach have the earlier letters. When a link comes up, both
-//! ends send all their counts, and until then each takes the other for a subscriber of all channels (`members`).
+//! A *round* of `Ask` and `Answer` shows that all cores in reach have the earlier broker messages. When a link comes
+//! up, both ends send all their counts, and until then each takes the other for a subscriber of all channels
+//! (`members`).
 //!
-//! Not here: carrying letters (`post`, and the links), and giving a message to a subscriber (`delivery`).
+//! Not here: carrying broker messages (`post`, and the links), and giving a message to a subscriber (`delivery`).
 
 use std::cell::LazyCell;
 use std::collections::btree_map::Entry;
@@ -22,11 +23,11 @@ use gridkv_cluster::spanning::tickets::TicketName;
 use gridkv_engine::Millis;
 use gridkv_engine::events::KeyspaceEvents;
 
-use super::letter::{FRAME_HEAD, Letter};
+use super::broker_message::{BrokerMessage, FRAME_HEAD};
 use super::members::{LinkEnding, MemberMail};
 use super::topics::{Neighbour, Subscriber, Topic, TopicKind, Topics};
 
-/// A parcel takes no further letter from this size on.
+/// A parcel takes no further broker message from this size on.
 const PARCEL_BYTES: usize = 64 << 10;
 /// How long a round waits for a neighbour. The link to a silent node ends sooner.
 const ROUND_MS: Millis = 5000;
@@ -46,14 +47,14 @@ struct NeighbourState {
 }
 
 impl NeighbourState {
-    fn send(&mut self, to: Neighbour, letter: Letter<'_>) {
-        if to.is_node() && !letter.crosses_nodes() {
+    fn send(&mut self, to: Neighbour, broker_message: BrokerMessage<'_>) {
+        if to.is_node() && !broker_message.crosses_nodes() {
             return;
         }
         if self.parcels.back().is_none_or(|last| last.len() >= PARCEL_BYTES) {
             self.parcels.push_back(if to.is_node() { FRAME_HEAD.to_vec() } else { Vec::new() });
         }
-        letter.write(self.parcels.back_mut().expect("one was added"));
+        broker_message.write(self.parcels.back_mut().expect("one was added"));
     }
 }
 
@@ -69,7 +70,7 @@ struct BrokerRound {
 pub(super) struct Broker {
     pub(super) topics: Topics,
     neighbours: BTreeMap<Neighbour, NeighbourState>,
-    /// On the first core: the number of this node's life, 0 before its admission; and the other members.
+    /// On the first core: the number of this node's incarnation, 0 before its admission; and the other members.
     pub(super) me: u16,
     pub(super) members: BTreeMap<Neighbour, MemberMail>,
     last_notice: u64,
@@ -90,9 +91,9 @@ pub(super) struct Broker {
     targets: Vec<Neighbour>,
 }
 
-fn want<'a>(to: Neighbour, kind: TopicKind, name: &'a [u8], topic: Option<&Topic>) -> Letter<'a> {
+fn want<'a>(to: Neighbour, kind: TopicKind, name: &'a [u8], topic: Option<&Topic>) -> BrokerMessage<'a> {
     let count = topic.map_or(0, |topic| topic.count(|behind| to.hears(Some(behind))));
-    Letter::Want { kind, name, count: count.try_into().unwrap_or(u32::MAX) }
+    BrokerMessage::Want { kind, name, count: count.try_into().unwrap_or(u32::MAX) }
 }
 
 impl Broker {
@@ -130,52 +131,59 @@ impl Broker {
         }
     }
 
-    /// Handles a letter of a neighbour, or of this core.
-    pub(super) fn on_letter(&mut self, now: Millis, from: Option<Neighbour>, letter: Letter<'_>) {
-        match (letter, from) {
-            (Letter::Publish { kind, name, .. }, _) => self.pass_on(from, kind, name, letter),
-            (Letter::Notify { stamp, letters }, _) => {
+    /// Handles a broker message of a neighbour, or of this core.
+    pub(super) fn on_broker_message(
+        &mut self,
+        now: Millis,
+        from: Option<Neighbour>,
+        broker_message: BrokerMessage<'_>,
+    ) {
+        match (broker_message, from) {
+            (BrokerMessage::Publish { kind, name, .. }, _) => self.pass_on(from, kind, name, broker_message),
+            (BrokerMessage::Notify { stamp, letters }, _) => {
                 let notify = str::from_utf8(letters).ok().and_then(|text| Some((stamp, text.parse().ok()?)));
                 if notify > self.notify {
                     self.notify = notify;
-                    self.tell(from, letter);
+                    self.tell(from, broker_message);
                 }
             }
-            (Letter::Want { kind, name, count }, Some(behind)) => {
+            (BrokerMessage::Want { kind, name, count }, Some(behind)) => {
                 self.topics.set_count(behind, kind, name, count);
                 self.tell_count(from, kind, name);
             }
-            (Letter::Ask(round), Some(asker)) => _ = self.begin_round(now, Some((asker, round))),
-            (Letter::Answer(round), Some(from)) => {
+            (BrokerMessage::Ask(round), Some(asker)) => _ = self.begin_round(now, Some((asker, round))),
+            (BrokerMessage::Answer(round), Some(from)) => {
                 let Some(state) = self.neighbours.get_mut(&from) else { return };
                 state.answered = state.answered.max(Some(round));
                 // Only now do all its cores know what this node wants.
                 self.has_gap |= state.greeting.take_if(|asked| *asked <= round).is_some();
                 self.members.entry(from).and_modify(|member| member.on_answer(round));
             }
-            (Letter::Greet { wants_yours }, Some(node)) => {
+            (BrokerMessage::Greet { wants_yours }, Some(node)) => {
                 self.neighbours.entry(node).and_modify(|state| state.answered = state.answered.max(Some(0)));
                 if wants_yours {
                     self.greet(node, false);
                 }
                 self.forget_counts(node);
             }
-            (Letter::WantAll(is_on), _) => self.wants_all = is_on,
-            (Letter::Farewell, Some(from)) => {
+            (BrokerMessage::WantAll(is_on), _) => self.wants_all = is_on,
+            (BrokerMessage::Farewell, Some(from)) => {
                 self.neighbours.entry(from).and_modify(|state| state.has_left = true);
                 self.members.entry(from).and_modify(MemberMail::on_farewell);
             }
-            (Letter::Carried { from, to, .. }, Some(sender)) if sender == Neighbour::Node(from) && to != self.me => {
-                self.send(Neighbour::Node(to), letter);
+            (BrokerMessage::Carried { from, to, .. }, Some(sender))
+                if sender == Neighbour::Node(from) && to != self.me =>
+            {
+                self.send(Neighbour::Node(to), broker_message);
             }
-            (Letter::Functions(bytes), _) => self.heard_functions.push(bytes.to_vec()),
+            (BrokerMessage::Functions(bytes), _) => self.heard_functions.push(bytes.to_vec()),
             _ => {}
         }
     }
 
     pub(super) fn announce_functions(&mut self, news: &[u8], all: AllFunctions) {
         let nodes = self.neighbours.iter_mut().filter(|(to, _)| to.is_node());
-        nodes.for_each(|(to, state)| state.send(*to, Letter::Functions(news)));
+        nodes.for_each(|(to, state)| state.send(*to, BrokerMessage::Functions(news)));
         self.functions = Some(LazyCell::new(all));
     }
 
@@ -209,10 +217,10 @@ impl Broker {
         self.last_round += 1;
         let kept = self.members.get_mut(&node).map(|member| member.on_doubt(self.last_round)).unwrap_or_default();
         let mut kept = &kept[..];
-        while let Some(letter) = Letter::take(&mut kept) {
-            state.send(node, letter);
+        while let Some(broker_message) = BrokerMessage::take(&mut kept) {
+            state.send(node, broker_message);
         }
-        state.send(node, Letter::Ask(self.last_round));
+        state.send(node, BrokerMessage::Ask(self.last_round));
         self.tell_want_of_all();
     }
 
@@ -220,21 +228,21 @@ impl Broker {
     fn tell_want_of_all(&mut self) {
         let wants_all = self.members.values().any(MemberMail::is_unknown);
         if self.me != 0 && std::mem::replace(&mut self.wants_all, wants_all) != wants_all {
-            self.tell_siblings(Letter::WantAll(wants_all));
+            self.tell_siblings(BrokerMessage::WantAll(wants_all));
         }
     }
 
-    /// Asks members whether messages have arrived, and tells them of lost ones. The letters for first links may take
-    /// `most_kept` bytes. Returns whether the passing of time may bring more work.
+    /// Asks members whether messages have arrived, and tells them of lost ones. The broker messages for first links may
+    /// take `most_kept` bytes. Returns whether the passing of time may bring more work.
     pub(super) fn attend_members(&mut self, now: Millis, most_kept: usize) -> bool {
         let awaited = self.members.values().filter_map(MemberMail::kept_bytes).count();
         let mut notices = Vec::new();
         for (&node, member) in &mut self.members {
             member.limit_wait(now, most_kept / awaited.max(1));
             if let Some(round) = member.due_question(now, &mut self.last_round) {
-                self.neighbours.entry(node).and_modify(|state| state.send(node, Letter::Ask(round)));
+                self.neighbours.entry(node).and_modify(|state| state.send(node, BrokerMessage::Ask(round)));
             }
-            if let Some(notice) = member.due_notice(now, &mut self.last_notice).map(Letter::to_bytes) {
+            if let Some(notice) = member.due_notice(now, &mut self.last_notice).map(BrokerMessage::to_bytes) {
                 notices.push((node, notice));
             }
         }
@@ -243,23 +251,23 @@ impl Broker {
         self.members.values().any(MemberMail::is_waiting)
     }
 
-    /// Sends a letter to a member over its link, if it has one, and through a third node.
-    fn carry(&mut self, node: Neighbour, letter: &[u8]) {
+    /// Sends a broker message to a member over its link, if it has one, and through a third node.
+    fn carry(&mut self, node: Neighbour, broker_message: &[u8]) {
         let (Neighbour::Node(no), Some(member)) = (node, self.members.get(&node)) else { return };
         let mut thirds = self.neighbours.iter().filter(|(it, state)| **it != node && it.is_node() && !state.has_left);
         let way = member.failed_ways.checked_rem(thirds.clone().count());
         let third = way.and_then(|way| thirds.nth(way)).map(|(third, _)| *third);
-        third.into_iter().chain([node]).for_each(|carrier| self.send_through(carrier, no, letter));
+        third.into_iter().chain([node]).for_each(|carrier| self.send_through(carrier, no, broker_message));
     }
 
-    pub(super) fn send_through(&mut self, carrier: Neighbour, to: u16, letter: &[u8]) {
-        self.send(carrier, Letter::Carried { from: self.me, to, letter });
+    pub(super) fn send_through(&mut self, carrier: Neighbour, to: u16, broker_message: &[u8]) {
+        self.send(carrier, BrokerMessage::Carried { from: self.me, to, broker_message });
     }
 
     /// Returns the number of the round.
     pub(super) fn begin_round(&mut self, now: Millis, asker: Option<(Neighbour, u64)>) -> u64 {
         self.last_round += 1;
-        self.tell(asker.map(|(asker, _)| asker), Letter::Ask(self.last_round));
+        self.tell(asker.map(|(asker, _)| asker), BrokerMessage::Ask(self.last_round));
         self.rounds.push(BrokerRound { number: self.last_round, ends_at: now + ROUND_MS, asker });
         self.last_round
     }
@@ -276,7 +284,7 @@ impl Broker {
             }
             match round.asker {
                 Some((to, number)) => {
-                    _ = self.neighbours.entry(to).and_modify(|it| it.send(to, Letter::Answer(number)))
+                    _ = self.neighbours.entry(to).and_modify(|it| it.send(to, BrokerMessage::Answer(number)))
                 }
                 None => self.confirmed = self.confirmed.max(round.number),
             }
@@ -285,14 +293,14 @@ impl Broker {
         !self.rounds.is_empty()
     }
 
-    pub(super) fn send(&mut self, to: Neighbour, letter: Letter<'_>) {
-        self.neighbours.entry(to).and_modify(|state| state.send(to, letter));
+    pub(super) fn send(&mut self, to: Neighbour, broker_message: BrokerMessage<'_>) {
+        self.neighbours.entry(to).and_modify(|state| state.send(to, broker_message));
     }
 
-    /// Sends a letter that has messages, or orders them.
-    fn send_message(&mut self, to: Neighbour, letter: Letter<'_>) {
-        self.members.entry(to).and_modify(|member| member.on_letter(letter));
-        self.send(to, letter);
+    /// Sends a broker message that carries publications, or orders them.
+    fn send_message(&mut self, to: Neighbour, broker_message: BrokerMessage<'_>) {
+        self.members.entry(to).and_modify(|member| member.on_broker_message(broker_message));
+        self.send(to, broker_message);
     }
 
     /// The other members, and the nodes that have left the map and still answer their last clients.
@@ -302,30 +310,37 @@ impl Broker {
     }
 
     pub(super) fn send_await(&mut self, name: TicketName) {
-        self.nodes().into_iter().for_each(|to| self.send_message(to, Letter::Await(name)));
+        self.nodes().into_iter().for_each(|to| self.send_message(to, BrokerMessage::Await(name)));
     }
 
     /// Gives all nodes a ticket, each with those of its messages that it may have subscribers for.
-    pub(super) fn send_ticket(&mut self, ticket: &[u8], letters: &[u8]) {
+    pub(super) fn send_ticket(&mut self, ticket: &[u8], broker_messages: &[u8]) {
         for to in self.nodes() {
-            let (member, mut rest, mut wanted) = (self.members.get(&to), letters, Vec::new());
-            while let Some(letter @ Letter::Publish { kind, name, .. }) = Letter::take(&mut rest) {
+            let (member, mut rest, mut wanted) = (self.members.get(&to), broker_messages, Vec::new());
+            while let Some(broker_message @ BrokerMessage::Publish { kind, name, .. }) = BrokerMessage::take(&mut rest)
+            {
                 if member.is_some_and(MemberMail::is_unknown)
                     || self.topics.matching(kind, name).any(|(_, topic)| topic.counts.iter().any(|it| it.0 == to))
                 {
-                    letter.write(&mut wanted);
+                    broker_message.write(&mut wanted);
                 }
             }
             // Its later messages must not wait for these.
             if member.is_some_and(|member| member.broken_since().is_some()) {
-                self.carry(to, &Letter::Ordered { ticket, letters: b"" }.to_bytes());
+                self.carry(to, &BrokerMessage::Ordered { ticket, broker_messages: b"" }.to_bytes());
             }
-            self.send_message(to, Letter::Ordered { ticket, letters: &wanted });
+            self.send_message(to, BrokerMessage::Ordered { ticket, broker_messages: &wanted });
         }
     }
 
     /// Sends a message to those who have subscribers, and hear of what comes `from` there.
-    pub(super) fn pass_on(&mut self, from: Option<Neighbour>, kind: TopicKind, name: &[u8], letter: Letter<'_>) {
+    pub(super) fn pass_on(
+        &mut self,
+        from: Option<Neighbour>,
+        kind: TopicKind,
+        name: &[u8],
+        broker_message: BrokerMessage<'_>,
+    ) {
         let counts = self.topics.matching(kind, name).flat_map(|(_, topic)| &topic.counts);
         self.targets.extend(counts.map(|(to, _)| *to).filter(|to| to.hears(from)));
         if self.wants_all && kind.is_published() {
@@ -335,17 +350,20 @@ impl Broker {
         self.targets.sort_unstable();
         self.targets.dedup();
         while let Some(to) = self.targets.pop() {
-            self.send_message(to, letter);
+            self.send_message(to, broker_message);
         }
     }
 
-    pub(super) fn tell_siblings(&mut self, letter: Letter<'_>) {
-        self.tell(Some(Neighbour::Node(0)), letter);
+    pub(super) fn tell_siblings(&mut self, broker_message: BrokerMessage<'_>) {
+        self.tell(Some(Neighbour::Node(0)), broker_message);
     }
 
-    /// Sends a letter to all who hear of what comes `from` there.
-    pub(super) fn tell(&mut self, from: Option<Neighbour>, letter: Letter<'_>) {
-        self.neighbours.iter_mut().filter(|(to, _)| to.hears(from)).for_each(|(to, state)| state.send(*to, letter));
+    /// Sends a broker message to all who hear of what comes `from` there.
+    pub(super) fn tell(&mut self, from: Option<Neighbour>, broker_message: BrokerMessage<'_>) {
+        self.neighbours
+            .iter_mut()
+            .filter(|(to, _)| to.hears(from))
+            .for_each(|(to, state)| state.send(*to, broker_message));
     }
 
     fn tell_count(&mut self, from: Option<Neighbour>, kind: TopicKind, name: &[u8]) {
@@ -357,16 +375,16 @@ impl Broker {
 
     fn greet(&mut self, node: Neighbour, wants_yours: bool) {
         let state = self.neighbours.entry(node).or_default();
-        state.send(node, Letter::Greet { wants_yours });
+        state.send(node, BrokerMessage::Greet { wants_yours });
         for kind in TopicKind::ALL.into_iter().filter(|kind| kind.crosses_nodes()) {
             let own = self.topics.of_kind(kind).iter().filter(|(_, topic)| topic.count(|it| !it.is_node()) > 0);
             own.for_each(|(name, topic)| state.send(node, want(node, kind, name, Some(topic))));
         }
         if let Some(all) = &self.functions {
-            state.send(node, Letter::Functions(all));
+            state.send(node, BrokerMessage::Functions(all));
         }
         if let Some((stamp, events)) = self.notify {
-            state.send(node, Letter::Notify { stamp, letters: events.to_string().as_bytes() });
+            state.send(node, BrokerMessage::Notify { stamp, letters: events.to_string().as_bytes() });
         }
         state.greeting = Some(self.last_round + 1);
         self.doubt(node);

@@ -6,7 +6,7 @@
 //! | a core of any node that could not publish a message | that channel |
 //! | a primary's node that has `expected` a ticket in vain | the channels of that ticket |
 //! | its own lack of room for another node's message | that channel |
-//! | its node's new life, or long isolation: no notice can come | all channels |
+//! | its node's new incarnation, or long isolation: no notice can come | all channels |
 //!
 //! Not here: which messages another member lacks (`members`), and the caches of clients (`tracking`).
 
@@ -15,8 +15,8 @@ use std::collections::BTreeMap;
 use gridkv_cluster::spanning::tickets::TicketName;
 use gridkv_engine::Millis;
 
+use super::broker_message::BrokerMessage;
 use super::expected::ExpectedTickets;
-use super::letter::Letter;
 use super::tally::{ChannelTally, TallyEntry};
 use super::topics::{Neighbour, Subscriber, TopicKind};
 use super::{CoreMessages, PushSink};
@@ -62,7 +62,7 @@ impl CoreMessages {
         let tally = tally.take_bytes().unwrap_or_default();
         match self.here {
             0 => self.gaps.expected.expect(now, name, &tally),
-            _ => self.broker.send(Neighbour::Core(0), Letter::Expect(name, &tally)),
+            _ => self.broker.send(Neighbour::Core(0), BrokerMessage::Expect(name, &tally)),
         }
         self.is_due = true;
     }
@@ -104,7 +104,7 @@ impl CoreMessages {
         if let Some(tally) = self.gaps.everywhere.take_bytes() {
             match self.here {
                 0 => self.on_own_gap(&tally, sink),
-                _ => self.broker.send(Neighbour::Core(0), Letter::Gap { number: 0, tally: &tally }),
+                _ => self.broker.send(Neighbour::Core(0), BrokerMessage::Gap { number: 0, tally: &tally }),
             }
         }
         if let Some(tally) = self.gaps.here.take_bytes() {
@@ -119,34 +119,36 @@ impl CoreMessages {
         self.tell_subscribers(tally, sink);
     }
 
-    /// Handles a letter that the node `from` has sent to this one, and that the `carrier` has brought.
+    /// Handles a broker message that the node `from` has sent to this one, and that the `carrier` has brought.
     pub(super) fn on_carried(
         &mut self,
         now: Millis,
         (from, carrier): (u16, Neighbour),
-        mut letter: &[u8],
+        mut broker_message: &[u8],
         sink: &mut impl PushSink,
     ) {
         let member = self.broker.members.get_mut(&Neighbour::Node(from));
-        match (Letter::take(&mut letter), member) {
-            (Some(Letter::Gap { number, tally }), member) => {
+        match (BrokerMessage::take(&mut broker_message), member) {
+            (Some(BrokerMessage::Gap { number, tally }), member) => {
                 // A node that has left the map still tells of its last messages.
                 if member.is_none_or(|member| member.on_notice(number)) {
                     let missed = TallyEntry::read_all(tally).filter(|entry| self.is_missed_here(*entry));
                     self.dropped += missed.map(|entry| entry.messages.min(u32::MAX.into())).sum::<u64>();
                     self.tell_subscribers(tally, sink);
                 }
-                self.broker.send_through(carrier, from, &Letter::GapNoted(number).to_bytes());
+                self.broker.send_through(carrier, from, &BrokerMessage::GapNoted(number).to_bytes());
             }
-            (Some(Letter::GapNoted(number)), Some(member)) => member.on_noted(number),
-            (Some(ticket @ Letter::Ordered { .. }), _) => self.on_ticket(now, Some(Neighbour::Node(from)), ticket),
+            (Some(BrokerMessage::GapNoted(number)), Some(member)) => member.on_noted(number),
+            (Some(ticket @ BrokerMessage::Ordered { .. }), _) => {
+                self.on_ticket(now, Some(Neighbour::Node(from)), ticket)
+            }
             _ => {}
         }
     }
 
     fn tell_subscribers(&mut self, tally: &[u8], sink: &mut impl PushSink) {
         if self.here == 0 {
-            self.broker.tell_siblings(Letter::Gap { number: 0, tally });
+            self.broker.tell_siblings(BrokerMessage::Gap { number: 0, tally });
         }
         let mut missed = BTreeMap::<Subscriber, u64>::new();
         for entry in TallyEntry::read_all(tally).filter(|_| !self.gaps.is_silent) {

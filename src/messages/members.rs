@@ -16,10 +16,10 @@ use std::ops::Range;
 
 use gridkv_engine::Millis;
 
-use super::letter::Letter;
+use super::broker_message::BrokerMessage;
 use super::tally::{ChannelTally, TallyEntry};
 
-/// For how long letters are kept for a first link.
+/// For how long broker messages are kept for a first link.
 const FIRST_LINK_MS: Millis = 5000;
 /// The shortest time between two questions whether messages have arrived.
 const ASK_MS: Millis = 10;
@@ -44,7 +44,7 @@ impl LinkEnding {
 enum MemberContact {
     Awaited {
         since: Millis,
-        letters: Vec<u8>,
+        broker_messages: Vec<u8>,
     },
     /// Its subscriptions are known once it has answered this round.
     Linked {
@@ -79,7 +79,7 @@ pub(super) struct MemberMail {
 impl MemberMail {
     pub(super) fn new(now: Millis) -> MemberMail {
         MemberMail {
-            contact: MemberContact::Awaited { since: now, letters: Vec::new() },
+            contact: MemberContact::Awaited { since: now, broker_messages: Vec::new() },
             unasked: ChannelTally::default(),
             asked: None,
             asked_at: 0,
@@ -97,7 +97,7 @@ impl MemberMail {
         !matches!(self.contact, MemberContact::Linked { doubt: None } | MemberContact::Left)
     }
 
-    /// Whether it would overlook a new subscriber of this node, although it gets no letters.
+    /// Whether it would overlook a new subscriber of this node, although it gets no broker messages.
     pub(super) fn is_unaware(&self, now: Millis) -> bool {
         self.unaware.contains(&now)
     }
@@ -108,7 +108,11 @@ impl MemberMail {
 
     /// The bytes that wait for its first link; `None` if it is not awaited.
     pub(super) fn kept_bytes(&self) -> Option<usize> {
-        if let MemberContact::Awaited { letters, .. } = &self.contact { Some(letters.len()) } else { None }
+        if let MemberContact::Awaited { broker_messages, .. } = &self.contact {
+            Some(broker_messages.len())
+        } else {
+            None
+        }
     }
 
     /// Whether messages are on their way to it.
@@ -121,21 +125,21 @@ impl MemberMail {
         self.kept_bytes().is_some() || !self.unasked.is_empty() || !self.lost.is_empty() || self.notice.is_some()
     }
 
-    /// A letter is meant for it.
-    pub(super) fn on_letter(&mut self, letter: Letter<'_>) {
+    /// A broker message is meant for it.
+    pub(super) fn on_broker_message(&mut self, broker_message: BrokerMessage<'_>) {
         let tally = match &mut self.contact {
-            MemberContact::Awaited { letters, .. } => {
-                letter.write(letters);
+            MemberContact::Awaited { broker_messages, .. } => {
+                broker_message.write(broker_messages);
                 &mut self.unasked
             }
             MemberContact::Linked { .. } => &mut self.unasked,
             MemberContact::Broken { .. } => &mut self.lost,
             MemberContact::Left => return,
         };
-        match letter {
-            Letter::Publish { kind, name, .. } => tally.note(kind, name, 1),
-            Letter::Ordered { mut letters, .. } => {
-                while let Some(Letter::Publish { kind, name, .. }) = Letter::take(&mut letters) {
+        match broker_message {
+            BrokerMessage::Publish { kind, name, .. } => tally.note(kind, name, 1),
+            BrokerMessage::Ordered { mut broker_messages, .. } => {
+                while let Some(BrokerMessage::Publish { kind, name, .. }) = BrokerMessage::take(&mut broker_messages) {
                     tally.note(kind, name, 1);
                 }
             }
@@ -150,11 +154,11 @@ impl MemberMail {
         }
     }
 
-    /// It has a link, and its subscriptions are in doubt until it answers this round. Returns the kept letters.
+    /// It has a link, and its subscriptions are in doubt until it answers this round. Returns the kept broker messages.
     pub(super) fn on_doubt(&mut self, round: u64) -> Vec<u8> {
         let kept = match &mut self.contact {
             MemberContact::Left => return Vec::new(),
-            MemberContact::Awaited { letters, .. } => std::mem::take(letters),
+            MemberContact::Awaited { broker_messages, .. } => std::mem::take(broker_messages),
             _ => Vec::new(),
         };
         (self.contact, self.noticed_at) = (MemberContact::Linked { doubt: Some(round) }, 0);
@@ -183,8 +187,8 @@ impl MemberMail {
 
     /// Ends the wait for a first link if it is overdue, or has kept more than `most_bytes`.
     pub(super) fn limit_wait(&mut self, now: Millis, most_bytes: usize) {
-        if let MemberContact::Awaited { since, letters } = &self.contact
-            && (now.abs_diff(*since) >= FIRST_LINK_MS || letters.len() > most_bytes)
+        if let MemberContact::Awaited { since, broker_messages } = &self.contact
+            && (now.abs_diff(*since) >= FIRST_LINK_MS || broker_messages.len() > most_bytes)
         {
             self.break_off(now);
         }
@@ -207,7 +211,7 @@ impl MemberMail {
     }
 
     /// The notice that must be sent now.
-    pub(super) fn due_notice(&mut self, now: Millis, last_number: &mut u64) -> Option<Letter<'_>> {
+    pub(super) fn due_notice(&mut self, now: Millis, last_number: &mut u64) -> Option<BrokerMessage<'_>> {
         if now.abs_diff(self.noticed_at) < NOTICE_MS {
             return None;
         }
@@ -218,7 +222,7 @@ impl MemberMail {
             *last_number += 1;
         }
         self.noticed_at = now;
-        self.notice.as_ref().map(|(number, tally)| Letter::Gap { number: *number, tally })
+        self.notice.as_ref().map(|(number, tally)| BrokerMessage::Gap { number: *number, tally })
     }
 
     /// It has answered a notice.

@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use super::topics::Neighbour;
 
-/// What a message takes here besides its letter.
+/// What a message takes here besides its broker message.
 const PER_MESSAGE: usize = 48;
 
 /// `None` is this core.
@@ -79,27 +79,30 @@ impl EventMerge {
         }
     }
 
-    pub(super) fn on_message(&mut self, from: MailSender, letter: Vec<u8>) {
-        self.bytes += PER_MESSAGE + letter.len();
+    pub(super) fn on_message(&mut self, from: MailSender, broker_message: Vec<u8>) {
+        self.bytes += PER_MESSAGE + broker_message.len();
         match self.places.get(&from).map(|&(number, place)| (self.index_of(number), place)) {
-            Some((at, place)) => self.batches[at].events.push((place, letter)),
-            None => self.batches.back_mut().map_or(&mut self.ready, |last| &mut last.behind).push((from, letter)),
+            Some((at, place)) => self.batches[at].events.push((place, broker_message)),
+            None => {
+                self.batches.back_mut().map_or(&mut self.ready, |last| &mut last.behind).push((from, broker_message))
+            }
         }
     }
 
-    /// The letters whose turn has come. Above `most_bytes` that is all of them: their order matters less than a loss.
+    /// The broker messages whose turn has come. Above `most_bytes` that is all of them: their order matters less than a
+    /// loss.
     pub(super) fn take_ready(&mut self, most_bytes: usize) -> Vec<Vec<u8>> {
         let whole = self.batches.iter().take_while(|batch| batch.missing == 0).count();
         let due = if self.bytes > most_bytes { self.batches.len() } else { whole };
-        let mut letters = Vec::from_iter(self.ready.drain(..).map(|(_, letter)| letter));
+        let mut broker_messages = Vec::from_iter(self.ready.drain(..).map(|(_, broker_message)| broker_message));
         for AwaitedBatch { events, behind, .. } in self.batches.range_mut(..due) {
             events.sort_by_key(|(place, _)| *place);
-            letters.extend(std::mem::take(events).into_iter().map(|(_, letter)| letter));
-            letters.extend(std::mem::take(behind).into_iter().map(|(_, letter)| letter));
+            broker_messages.extend(std::mem::take(events).into_iter().map(|(_, broker_message)| broker_message));
+            broker_messages.extend(std::mem::take(behind).into_iter().map(|(_, broker_message)| broker_message));
         }
         self.batches.drain(..whole);
-        self.bytes -= letters.iter().map(|letter| PER_MESSAGE + letter.len()).sum::<usize>();
-        letters
+        self.bytes -= broker_messages.iter().map(|broker_message| PER_MESSAGE + broker_message.len()).sum::<usize>();
+        broker_messages
     }
 }
 
@@ -109,7 +112,7 @@ mod tests {
 
     /// A word is a core's digit, and then a message, or `number.place`, or `number.` for the end of a part.
     fn delivered(arrivals: &str, most_bytes: usize) -> String {
-        let (mut merge, mut letters) = (EventMerge::default(), Vec::new());
+        let (mut merge, mut broker_messages) = (EventMerge::default(), Vec::new());
         for (core, word) in arrivals.split(' ').map(|word| word.split_at(1)) {
             let from = Some(Neighbour::Core(core.parse().unwrap()));
             match word.split_once('.') {
@@ -117,10 +120,10 @@ mod tests {
                     .on_mark(from, PartMark { number: number.parse().unwrap(), parts: 2, place: place.parse().ok() }),
                 None => merge.on_message(from, word.into()),
             }
-            letters.extend(merge.take_ready(most_bytes).concat());
+            broker_messages.extend(merge.take_ready(most_bytes).concat());
         }
         assert!(!merge.is_waiting() && merge.bytes == 0);
-        String::from_utf8(letters).unwrap()
+        String::from_utf8(broker_messages).unwrap()
     }
 
     #[test]

@@ -12,10 +12,10 @@
 
 pub(crate) mod authors;
 mod broker;
+pub(crate) mod broker_message;
 mod delivery;
 mod expected;
 mod gaps;
-pub(crate) mod letter;
 mod listing;
 mod members;
 mod merging;
@@ -44,9 +44,9 @@ use gridkv_engine::command::glob;
 use gridkv_net::budget::{ClientBudget, Reservation};
 
 use broker::Broker;
+use broker_message::BrokerMessage;
 pub(crate) use delivery::PushSink;
 use gaps::FoundGaps;
-use letter::Letter;
 pub(crate) use members::LinkEnding;
 use members::MemberMail;
 use merging::EventMerge;
@@ -85,16 +85,16 @@ pub(crate) struct CoreMessages {
     has_said_farewell: bool,
     streams: BTreeMap<u64, StreamSender>,
     last_stream: u64,
-    /// Letters of this turn, and the output that its publishers cause.
+    /// Broker messages of this turn, and the output that its publishers cause.
     staged: Vec<u8>,
     staged_output: usize,
     /// The last message that was delivered; kept for its memory until the end of its parcel.
     encoded: Vec<u8>,
     /// Channels and bodies of messages for the subscribers of this core alone.
     for_this_core: Vec<(TopicKind, [Vec<u8>; 2])>,
-    /// Letters that wait until the log is safe up to a position.
+    /// Broker messages that wait until the log is safe up to a position.
     gated: VecDeque<(u64, Vec<u8>)>,
-    /// Letters of other nodes that have come in this turn.
+    /// Broker messages of other nodes that have come in this turn.
     arrived: Vec<(Neighbour, Vec<u8>)>,
     /// Bytes in `gated` and `arrived`, and of the messages that wait for their turn.
     queued_bytes: usize,
@@ -213,7 +213,7 @@ impl CoreMessages {
     }
 
     fn stage(&mut self, kind: TopicKind, name: &[u8], body: &[u8]) {
-        Letter::Publish { kind, name, body }.write(&mut self.staged);
+        BrokerMessage::Publish { kind, name, body }.write(&mut self.staged);
         self.is_due = true;
     }
 
@@ -269,10 +269,10 @@ impl CoreMessages {
         std::mem::take(&mut self.broker.heard_functions)
     }
 
-    /// Letters of a node have come.
-    pub(crate) fn on_frame(&mut self, node: u16, letters: &[u8]) {
-        self.arrived.push((Neighbour::Node(node), letters.to_vec()));
-        (self.queued_bytes, self.is_due) = (self.queued_bytes + letters.len(), true);
+    /// Broker messages of a node have come.
+    pub(crate) fn on_frame(&mut self, node: u16, broker_messages: &[u8]) {
+        self.arrived.push((Neighbour::Node(node), broker_messages.to_vec()));
+        (self.queued_bytes, self.is_due) = (self.queued_bytes + broker_messages.len(), true);
     }
 
     /// Passes frames to `send` until that returns false for their node.
@@ -313,11 +313,11 @@ impl CoreMessages {
         self.post.has_mail(self.here)
     }
 
-    /// Handles the letters that siblings have sent so far.
+    /// Handles the broker messages that siblings have sent so far.
     pub(crate) fn collect(&mut self, now: Millis, sink: &mut impl PushSink) {
         for parcel in self.post.collect(self.here) {
             self.is_due = true;
-            self.on_letters(now, parcel.from.map(Neighbour::Core), &parcel.letters, sink);
+            self.on_broker_messages(now, parcel.from.map(Neighbour::Core), &parcel.broker_messages, sink);
         }
     }
 
@@ -325,9 +325,9 @@ impl CoreMessages {
     /// replies of the turn leave. Returns whether there was work.
     pub(crate) fn turn(&mut self, now: Millis, (position, safe): (u64, u64), sink: &mut impl PushSink) -> bool {
         self.collect(now, sink);
-        for (from, letters) in std::mem::take(&mut self.arrived) {
-            self.queued_bytes -= letters.len();
-            self.on_letters(now, Some(from), &letters, sink);
+        for (from, broker_messages) in std::mem::take(&mut self.arrived) {
+            self.queued_bytes -= broker_messages.len();
+            self.on_broker_messages(now, Some(from), &broker_messages, sink);
         }
         for (kind, [channel, body]) in std::mem::take(&mut self.for_this_core) {
             self.deliver((kind, &channel, &body), &mut Vec::new(), sink);
@@ -341,9 +341,9 @@ impl CoreMessages {
                 self.gated.push_back((position, std::mem::take(&mut self.staged)));
             }
             let passes = self.gated.front().is_some_and(|(position, _)| *position <= safe);
-            let Some((_, letters)) = passes.then(|| self.gated.pop_front()).flatten() else { break };
-            (self.queued_bytes, has_worked) = (self.queued_bytes - letters.len(), true);
-            self.on_letters(now, None, &letters, sink);
+            let Some((_, broker_messages)) = passes.then(|| self.gated.pop_front()).flatten() else { break };
+            (self.queued_bytes, has_worked) = (self.queued_bytes - broker_messages.len(), true);
+            self.on_broker_messages(now, None, &broker_messages, sink);
         }
         let (has_tickets, has_rounds) = (self.attend_tickets(now, sink), self.attend_rounds(now, sink));
         let has_doubts =
@@ -372,51 +372,69 @@ impl CoreMessages {
         }
     }
 
-    fn on_letters(&mut self, now: Millis, from: Option<Neighbour>, mut letters: &[u8], sink: &mut impl PushSink) {
-        while let Some(letter) = Letter::take(&mut letters) {
+    fn on_broker_messages(
+        &mut self,
+        now: Millis,
+        from: Option<Neighbour>,
+        mut broker_messages: &[u8],
+        sink: &mut impl PushSink,
+    ) {
+        while let Some(broker_message) = BrokerMessage::take(&mut broker_messages) {
             let node = from.filter(|from| from.is_node());
-            if node.is_none_or(|it| self.accepts(letter, self.broker.knows(it)) && !self.holds_back(now, it, letter)) {
-                self.on_letter(now, from, letter, sink);
+            if node.is_none_or(|it| {
+                self.accepts(broker_message, self.broker.knows(it)) && !self.holds_back(now, it, broker_message)
+            }) {
+                self.on_broker_message(now, from, broker_message, sink);
             }
             self.let_go(now, sink);
         }
         self.encoded = Vec::new();
     }
 
-    fn on_letter(&mut self, now: Millis, from: Option<Neighbour>, letter: Letter<'_>, sink: &mut impl PushSink) {
+    fn on_broker_message(
+        &mut self,
+        now: Millis,
+        from: Option<Neighbour>,
+        broker_message: BrokerMessage<'_>,
+        sink: &mut impl PushSink,
+    ) {
         let carrier = from.filter(|from| from.is_node());
-        self.broker.on_letter(now, from, letter);
-        match letter {
-            Letter::Publish { kind: TopicKind::Changes, body, .. } => self.on_changes(body, sink),
-            Letter::Publish { kind, name, body } => {
+        self.broker.on_broker_message(now, from, broker_message);
+        match broker_message {
+            BrokerMessage::Publish { kind: TopicKind::Changes, body, .. } => self.on_changes(body, sink),
+            BrokerMessage::Publish { kind, name, body } => {
                 let mut buffer = std::mem::take(&mut self.encoded);
                 self.deliver_behind_runs(from, (kind, name, body), &mut buffer, sink);
                 self.encoded = buffer;
             }
-            Letter::Part(mark, cores) => self.on_part_mark(from, mark, cores, sink),
-            Letter::EndStream(id) => self.leave(Subscriber::Stream(id)),
-            Letter::Expect(name, tally) => self.gaps.expected.expect(now, name, tally),
-            Letter::Farewell => {
+            BrokerMessage::Part(mark, cores) => self.on_part_mark(from, mark, cores, sink),
+            BrokerMessage::EndStream(id) => self.leave(Subscriber::Stream(id)),
+            BrokerMessage::Expect(name, tally) => self.gaps.expected.expect(now, name, tally),
+            BrokerMessage::Farewell => {
                 if let Some(Neighbour::Node(node)) = from {
                     self.gaps.expected.on_farewell(node);
                 }
             }
-            Letter::Gap { tally, .. } => self.on_own_gap(tally, sink),
-            Letter::Carried { from, to, letter } if to == self.broker.me => {
-                carrier.into_iter().for_each(|carrier| self.on_carried(now, (from, carrier), letter, sink));
+            BrokerMessage::Gap { tally, .. } => self.on_own_gap(tally, sink),
+            BrokerMessage::Carried { from, to, broker_message } if to == self.broker.me => {
+                carrier.into_iter().for_each(|carrier| self.on_carried(now, (from, carrier), broker_message, sink));
             }
-            letter => self.on_ticket(now, from, letter),
+            broker_message => self.on_ticket(now, from, broker_message),
         }
     }
 
-    /// Checks a letter of another node. One to which this node has no link repeats its counts when there is one.
-    fn accepts(&mut self, letter: Letter<'_>, is_known: bool) -> bool {
-        match letter {
-            _ if !letter.crosses_nodes() => false,
-            Letter::Publish { kind, name, .. } => self.admits_foreign(kind, name),
-            Letter::Carried { .. } => !self.is_flooded(),
-            Letter::Ordered { .. } | Letter::Await(_) | Letter::Passed(_) | Letter::Farewell => true,
-            Letter::Want { kind, name, count: 1.. } if is_known && self.topics().count(kind, name) == 0 => {
+    /// Checks a broker message of another node. One to which this node has no link repeats its counts when there is
+    /// one.
+    fn accepts(&mut self, broker_message: BrokerMessage<'_>, is_known: bool) -> bool {
+        match broker_message {
+            _ if !broker_message.crosses_nodes() => false,
+            BrokerMessage::Publish { kind, name, .. } => self.admits_foreign(kind, name),
+            BrokerMessage::Carried { .. } => !self.is_flooded(),
+            BrokerMessage::Ordered { .. }
+            | BrokerMessage::Await(_)
+            | BrokerMessage::Passed(_)
+            | BrokerMessage::Farewell => true,
+            BrokerMessage::Want { kind, name, count: 1.. } if is_known && self.topics().count(kind, name) == 0 => {
                 // Its node has checked the same table against its own limit, which may be higher.
                 let fits = self.topics().subscription_bytes() + kind.bytes_of(name) <= 2 * self.room().subscriptions;
                 self.dropped += u64::from(!fits);
@@ -451,10 +469,10 @@ impl CoreMessages {
                 self.unsent_bytes += parcels.iter().map(Vec::len).sum::<usize>();
                 continue;
             };
-            for letters in parcels.drain(..) {
+            for broker_messages in parcels.drain(..) {
                 let mut counted = Reservation::default();
-                self.budget.count(&mut counted, letters.len() + size_of::<Parcel>());
-                self.post.send(core, Parcel { from: Some(self.here), letters, _counted: counted });
+                self.budget.count(&mut counted, broker_messages.len() + size_of::<Parcel>());
+                self.post.send(core, Parcel { from: Some(self.here), broker_messages, _counted: counted });
             }
         }
         self.post.recount(before, self.unsent_bytes);

@@ -7,14 +7,14 @@ use std::collections::BTreeSet;
 use gridkv_engine::Millis;
 
 use super::CoreMessages;
-use super::letter::Letter;
+use super::broker_message::BrokerMessage;
 use super::members::{LinkEnding, MemberMail};
 use super::topics::Neighbour;
 
 impl CoreMessages {
-    /// Tells the first core the number of this node's life, and those of the other members.
+    /// Tells the first core the number of this node's incarnation, and those of the other members.
     pub(crate) fn on_members(&mut self, now: Millis, me: u16, others: &BTreeSet<u16>) {
-        // The others have given up the former life, and forgotten what it has missed.
+        // The others have given up the former incarnation, and forgotten what it has missed.
         if ![0, me].contains(&self.broker.me) {
             self.lose_all();
         }
@@ -62,7 +62,7 @@ impl CoreMessages {
     pub(crate) fn say_farewell(&mut self) -> bool {
         let is_through = self.staged.is_empty() && self.gated.is_empty();
         if !self.has_said_farewell && is_through && (self.here != 0 || self.broker.have_siblings_left()) {
-            self.broker.tell(None, Letter::Farewell);
+            self.broker.tell(None, BrokerMessage::Farewell);
             (self.has_said_farewell, self.is_due) = (true, true);
             return false;
         }

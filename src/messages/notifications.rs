@@ -7,7 +7,7 @@ use gridkv_engine::database::Database;
 use gridkv_engine::events::{KeyEvent, KeyspaceEvents};
 use gridkv_engine::store::TakenEvents;
 
-use super::letter::Letter;
+use super::broker_message::BrokerMessage;
 use super::topics::{Neighbour, TopicKind};
 use super::{CoreMessages, PartMark, PushSink};
 
@@ -91,7 +91,7 @@ impl CoreMessages {
 
     /// Tells those cores what the next events belong to.
     pub(crate) fn mark_part(&mut self, mark: PartMark, cores: &[u8]) {
-        Letter::Part(mark, cores).write(&mut self.staged);
+        BrokerMessage::Part(mark, cores).write(&mut self.staged);
         self.is_due = true;
     }
 
@@ -106,7 +106,7 @@ impl CoreMessages {
             if core == self.here {
                 self.merge.on_mark(from, mark);
             } else {
-                self.broker.send(Neighbour::Core(core), Letter::Part(mark, &core.to_le_bytes()));
+                self.broker.send(Neighbour::Core(core), BrokerMessage::Part(mark, &core.to_le_bytes()));
             }
         }
         self.deliver_merged(sink);
@@ -127,15 +127,15 @@ impl CoreMessages {
             // So its messages keep their places, like those of another node. Only its events are surely its own.
             let is_of_first = from.unwrap_or(Neighbour::Core(self.here)) == Neighbour::Core(0);
             let from = if is_of_first && !name.starts_with(b"__key") { Some(Neighbour::Node(0)) } else { from };
-            self.merge.on_message(from, Letter::Publish { kind, name, body }.to_bytes());
+            self.merge.on_message(from, BrokerMessage::Publish { kind, name, body }.to_bytes());
             self.deliver_merged(sink);
         }
     }
 
     fn deliver_merged(&mut self, sink: &mut impl PushSink) {
         let mut buffer = Vec::new();
-        for letter in self.merge.take_ready(self.room().events) {
-            if let Some(Letter::Publish { kind, name, body }) = Letter::take(&mut &letter[..]) {
+        for broker_message in self.merge.take_ready(self.room().events) {
+            if let Some(BrokerMessage::Publish { kind, name, body }) = BrokerMessage::take(&mut &broker_message[..]) {
                 self.deliver((kind, name, body), &mut buffer, sink);
             }
         }
@@ -144,7 +144,11 @@ impl CoreMessages {
     /// Sets the choice of events for the whole cluster.
     pub(crate) fn choose_events(&mut self, now: Millis, chosen: KeyspaceEvents) {
         let stamp = self.broker.notify.map_or(now, |(last, _)| now.max(last.saturating_add(1)));
-        self.broker.on_letter(now, None, Letter::Notify { stamp, letters: chosen.to_string().as_bytes() });
+        self.broker.on_broker_message(
+            now,
+            None,
+            BrokerMessage::Notify { stamp, letters: chosen.to_string().as_bytes() },
+        );
         self.is_due = true;
     }
 

@@ -1,4 +1,4 @@
-//! Carries parcels of letters between the cores of a node, and knows how many bytes are on their way.
+//! Carries parcels of broker messages between the cores of a node, and knows how many bytes are on their way.
 //!
 //! Each core has one queue for all senders, and a parcel is in it before its publisher has the reply. So a message
 //! that is published after that reply comes later, whichever cores are involved. A lane for each pair would not give
@@ -11,11 +11,11 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 use gridkv_net::budget::Reservation;
 use gridkv_net::signal::Signal;
 
-/// Letters of one sender.
+/// Broker messages of one sender.
 pub(super) struct Parcel {
     /// `None` for a thread of the application.
     pub(super) from: Option<u16>,
-    pub(super) letters: Vec<u8>,
+    pub(super) broker_messages: Vec<u8>,
     pub(super) _counted: Reservation,
 }
 
@@ -87,7 +87,7 @@ impl PostOffice {
 
     pub(super) fn send(&self, to: u16, parcel: Parcel) {
         let mailbox = &self.boxes[usize::from(to)];
-        self.recount(0, parcel.letters.len());
+        self.recount(0, parcel.broker_messages.len());
         assert!(mailbox.queue.0.send(parcel).is_ok(), "a mailbox keeps its receiver");
         mailbox.has_mail.store(true, SeqCst);
         mailbox.signal.post();
@@ -105,7 +105,7 @@ impl PostOffice {
             return Vec::new();
         }
         let parcels: Vec<Parcel> = mailbox.queue.1.drain().collect();
-        self.recount(parcels.iter().map(|parcel| parcel.letters.len()).sum(), 0);
+        self.recount(parcels.iter().map(|parcel| parcel.broker_messages.len()).sum(), 0);
         parcels
     }
 }

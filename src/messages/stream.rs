@@ -12,7 +12,7 @@ use futures_lite::Stream;
 use gridkv_net::budget::{ClientBudget, Reservation};
 
 use super::CoreMessages;
-use super::letter::Letter;
+use super::broker_message::BrokerMessage;
 use super::post::{Parcel, PostOffice};
 use super::topics::{Subscriber, TopicKind};
 
@@ -142,9 +142,9 @@ impl Stream for Subscription {
 
 impl Drop for Subscription {
     fn drop(&mut self) {
-        let mut letters = Vec::new();
-        Letter::EndStream(self.id).write(&mut letters);
-        self.post.send(self.core, Parcel { from: None, letters, _counted: Reservation::default() });
+        let mut broker_messages = Vec::new();
+        BrokerMessage::EndStream(self.id).write(&mut broker_messages);
+        self.post.send(self.core, Parcel { from: None, broker_messages, _counted: Reservation::default() });
     }
 }
 

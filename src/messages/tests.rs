@@ -10,7 +10,7 @@ use gridkv_net::signal::Signal;
 use gridkv_net::system::alarm;
 use proptest::prelude::*;
 
-use super::letter::FRAME_HEAD;
+use super::broker_message::FRAME_HEAD;
 use super::stream::{Lagged, Subscription};
 use super::*;
 
@@ -199,14 +199,14 @@ fn a_ticket_that_nobody_publishes_is_a_gap_if_a_link_has_broken() {
     }
 }
 
-/// A core learns of the end of a link before it reads the link's last letters.
+/// A core learns of the end of a link before it reads the link's last broker messages.
 #[test]
 fn an_unused_ticket_is_no_gap_if_a_node_stops_in_order() {
     let mut world = MessageWorld::linked();
     let (mut news, name, now) = (world.subscribe(3, "news"), world.core(1, 1).new_name(), world.now);
     world.core(1, 1).expect_ticket(now, name, [(TopicKind::Channel, &b"news"[..], &b""[..])].into_iter());
     world.run(100);
-    world.core(1, 0).on_frame(2, &Letter::Farewell.to_bytes());
+    world.core(1, 0).on_frame(2, &BrokerMessage::Farewell.to_bytes());
     world.cut(1, 2);
     world.run(6000);
     assert_eq!(heard(&mut news), [""; 0]);
@@ -245,7 +245,7 @@ fn a_ticket_behind_an_await_is_not_taken_for_lost() {
     let (lost, mut run) = ([1, 2].map(|number| TicketName { origin: 9, number }), Vec::new());
     lost.iter().for_each(|name| name.write(&mut run));
     for node in [1, 2] {
-        world.core(node, 0).on_ticket(now, Some(Neighbour::Node(3)), Letter::Passed(&run));
+        world.core(node, 0).on_ticket(now, Some(Neighbour::Node(3)), BrokerMessage::Passed(&run));
     }
     world.publish_after(1, &lost[..1], "a");
     let (second, _) = world.publish_after(1, &lost[1..], "b");
@@ -258,14 +258,14 @@ fn a_ticket_behind_an_await_is_not_taken_for_lost() {
     assert_eq!(heard, ["a", "b", "c", "d"]);
 }
 
-/// A node that has stood still finds its own links closed, and the last letters of the others in its sockets.
+/// A node that has stood still finds its own links closed, and the last broker messages of the others in its sockets.
 #[test]
 fn an_await_holds_messages_back_while_the_link_to_its_sender_is_down() {
     let mut world = MessageWorld::linked();
     let (mut news, now, lost) = (world.subscribe(3, "news"), world.now, TicketName { origin: 9, number: 1 });
     let mut run = Vec::new();
     [lost; 2].iter().for_each(|name| name.write(&mut run));
-    world.core(1, 0).on_ticket(now, Some(Neighbour::Node(2)), Letter::Passed(&run));
+    world.core(1, 0).on_ticket(now, Some(Neighbour::Node(2)), BrokerMessage::Passed(&run));
     world.core(3, 0).on_link_down(now, 1, LinkEnding::Closed);
     world.publish_after(1, &[lost], "a");
     world.publish(1, "news", "b");
@@ -277,7 +277,11 @@ fn an_await_holds_messages_back_while_the_link_to_its_sender_is_down() {
 fn an_await_leaves_no_hole_in_the_names_of_the_core_that_waits() {
     let mut world = MessageWorld::linked();
     let (before, now) = (world.core(3, 0).new_name(), world.now);
-    world.core(3, 0).on_ticket(now, Some(Neighbour::Node(1)), Letter::Await(TicketName { origin: 9, number: 1 }));
+    world.core(3, 0).on_ticket(
+        now,
+        Some(Neighbour::Node(1)),
+        BrokerMessage::Await(TicketName { origin: 9, number: 1 }),
+    );
     assert_eq!(world.core(3, 0).new_name().number, before.number + 1);
 }
 

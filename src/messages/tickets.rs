@@ -21,7 +21,7 @@ use gridkv_cluster::spanning::tickets::{LastPublishers, MessageTicket, TicketLin
 use gridkv_engine::Millis;
 use gridkv_engine::hash::KeyHash;
 
-use super::letter::Letter;
+use super::broker_message::BrokerMessage;
 use super::topics::{Neighbour, TopicKind};
 use super::{CoreMessages, PER_MESSAGE, PushSink};
 
@@ -31,8 +31,8 @@ const LATE_MS: Millis = 250;
 /// What waits at a first core.
 #[derive(Debug)]
 enum HeldMail {
-    /// The letters of a ticket, with their sender, and whether other nodes may have to wait for them, too.
-    Letters(TicketName, Vec<u8>, Option<Neighbour>, bool),
+    /// The broker messages of a ticket, with their sender, and whether other nodes may have to wait for them, too.
+    BrokerMessages(TicketName, Vec<u8>, Option<Neighbour>, bool),
     /// A `Publish` behind a node's `Await`.
     Plain(Neighbour, Vec<u8>),
     /// The end of that `Await`, with the name that this core has given it.
@@ -60,7 +60,7 @@ pub(super) struct TicketDesk {
     /// For each node with an open `Await`, the name of its last one. That passes after all earlier ones.
     paused: BTreeMap<Neighbour, TicketName>,
     /// The `Released` and `Late` of this turn, each with the core of its client.
-    released: Vec<(Option<Neighbour>, Letter<'static>)>,
+    released: Vec<(Option<Neighbour>, BrokerMessage<'static>)>,
 }
 
 /// The messages of one ticket.
@@ -124,54 +124,67 @@ impl CoreMessages {
         messages: &TicketMessages<'_>,
         client: Option<u64>,
     ) -> oneshot::Receiver<()> {
-        let (mut letters, (tell, told)) = (Vec::new(), oneshot::channel());
+        let (mut broker_messages, (tell, told)) = (Vec::new(), oneshot::channel());
         for &(kind, name, body) in messages {
             self.staged_output += (name.len() + body.len() + PER_MESSAGE) * self.receivers(kind, name).max(1);
-            Letter::Publish { kind, name, body }.write(&mut letters);
+            BrokerMessage::Publish { kind, name, body }.write(&mut broker_messages);
         }
-        Letter::Ordered { ticket: &ticket.to_bytes(), letters: &letters }.write(&mut self.staged);
+        BrokerMessage::Ordered { ticket: &ticket.to_bytes(), broker_messages: &broker_messages }
+            .write(&mut self.staged);
         self.tickets.tasks.insert(ticket.name, (tell, client));
         self.is_due = true;
         told
     }
 
     /// Keeps a plain message of another node if it must not overtake those before it.
-    pub(super) fn holds_back(&mut self, now: Millis, node: Neighbour, letter: Letter<'_>) -> bool {
-        let is_plain = matches!(letter, Letter::Publish { kind, .. } if TopicKind::OF_CHANNELS.contains(&kind));
+    pub(super) fn holds_back(&mut self, now: Millis, node: Neighbour, broker_message: BrokerMessage<'_>) -> bool {
+        let is_plain =
+            matches!(broker_message, BrokerMessage::Publish { kind, .. } if TopicKind::OF_CHANNELS.contains(&kind));
         let Some(&pause) = self.tickets.paused.get(&node).filter(|_| is_plain) else { return false };
         let mut bytes = Vec::new();
-        letter.write(&mut bytes);
+        broker_message.write(&mut bytes);
         self.queued_bytes += bytes.len() + size_of::<HeldMail>();
         self.tickets.line.add(now, None, vec![pause], HeldMail::Plain(node, bytes));
         true
     }
 
-    /// Handles a letter about tickets.
-    pub(super) fn on_ticket(&mut self, now: Millis, from: Option<Neighbour>, letter: Letter<'_>) {
+    /// Handles a broker message about tickets.
+    pub(super) fn on_ticket(&mut self, now: Millis, from: Option<Neighbour>, broker_message: BrokerMessage<'_>) {
         let is_foreign = from.is_some_and(Neighbour::is_node);
-        match (letter, from) {
-            (Letter::Ordered { .. }, _) if self.here != 0 => self.broker.send(Neighbour::Core(0), letter),
-            (Letter::Ordered { ticket: bytes, letters }, _) => {
+        match (broker_message, from) {
+            (BrokerMessage::Ordered { .. }, _) if self.here != 0 => {
+                self.broker.send(Neighbour::Core(0), broker_message)
+            }
+            (BrokerMessage::Ordered { ticket: bytes, broker_messages }, _) => {
                 let Some(MessageTicket { name, mut after }) = MessageTicket::read(bytes) else { return };
                 self.gaps.expected.take(name);
                 if !is_foreign && self.is_clustered {
-                    self.broker.send_ticket(bytes, letters);
+                    self.broker.send_ticket(bytes, broker_messages);
                 }
-                let mut letters = letters;
+                let mut broker_messages = broker_messages;
                 if is_foreign && self.is_flooded() {
-                    while let Some(Letter::Publish { kind, name, .. }) = Letter::take(&mut letters) {
+                    while let Some(BrokerMessage::Publish { kind, name, .. }) =
+                        BrokerMessage::take(&mut broker_messages)
+                    {
                         self.admits_foreign(kind, name);
                     }
                 }
                 // Its twin has come another way.
-                if is_foreign && letters.is_empty() && self.tickets.line.has_passed(name) {
+                if is_foreign && broker_messages.is_empty() && self.tickets.line.has_passed(name) {
                     return;
                 }
                 let is_late = after.iter().any(|earlier| self.tickets.late.contains(earlier));
-                self.queued_bytes += letters.len() + size_of::<HeldMail>();
-                let mail = HeldMail::Letters(name, letters.to_vec(), from, !after.is_empty() && !letters.is_empty());
+                self.queued_bytes += broker_messages.len() + size_of::<HeldMail>();
+                let mail = HeldMail::BrokerMessages(
+                    name,
+                    broker_messages.to_vec(),
+                    from,
+                    !after.is_empty() && !broker_messages.is_empty(),
+                );
                 // One without messages may have been carried by a third node, and be older than the `Await`.
-                after.extend(from.filter(|_| !letters.is_empty()).and_then(|from| self.tickets.paused.get(&from)));
+                after.extend(
+                    from.filter(|_| !broker_messages.is_empty()).and_then(|from| self.tickets.paused.get(&from)),
+                );
                 self.tickets.line.add(now, Some(name), after, mail);
                 match is_foreign || self.tickets.line.has_passed(name) {
                     true => {}
@@ -179,21 +192,21 @@ impl CoreMessages {
                     false => self.tickets.waiting.push_back((now, from, name)),
                 }
             }
-            (Letter::Await(name), Some(node)) if is_foreign && !self.tickets.line.has_passed(name) => {
+            (BrokerMessage::Await(name), Some(node)) if is_foreign && !self.tickets.line.has_passed(name) => {
                 let pause = self.new_pause();
                 let after = [name].into_iter().chain(self.tickets.paused.insert(node, pause)).collect();
                 self.queued_bytes += size_of::<HeldMail>();
                 self.tickets.line.add(now, Some(pause), after, HeldMail::Resume(node, pause));
             }
-            (Letter::Passed(runs), _) if is_foreign => self.tickets.line.on_passed_runs(now, runs),
-            (Letter::Released(name), _) => {
+            (BrokerMessage::Passed(runs), _) if is_foreign => self.tickets.line.on_passed_runs(now, runs),
+            (BrokerMessage::Released(name), _) => {
                 self.tickets.tasks.remove(&name).into_iter().for_each(|(task, _)| _ = task.send(()));
                 self.tickets
                     .late_clients
                     .remove(&name)
                     .inspect(|client| _ = self.tickets.late_by_client.remove(client));
             }
-            (Letter::Late(name), _) => {
+            (BrokerMessage::Late(name), _) => {
                 let Some((task, client)) = self.tickets.tasks.remove(&name) else { return };
                 if let Some(client) = client {
                     let before = self.tickets.late_by_client.insert(client, name);
@@ -208,7 +221,7 @@ impl CoreMessages {
 
     fn note_late(&mut self, core: Option<Neighbour>, name: TicketName) {
         self.tickets.late.insert(name);
-        self.tickets.released.push((core, Letter::Late(name)));
+        self.tickets.released.push((core, BrokerMessage::Late(name)));
     }
 
     /// A link has ended, so names may have been lost.
@@ -219,7 +232,7 @@ impl CoreMessages {
     /// The link to a node has come up. That node must not wait for names that it has missed.
     pub(super) fn tell_passed(&mut self, now: Millis, node: Neighbour) {
         let TicketDesk { line, waiting, late, .. } = &mut self.tickets;
-        self.broker.send(node, Letter::Passed(&line.passed_runs()));
+        self.broker.send(node, BrokerMessage::Passed(&line.passed_runs()));
         for &name in waiting.iter().map(|(_, _, name)| name).chain(&*late) {
             line.add(now, None, vec![name], HeldMail::Missed(node, name));
         }
@@ -229,24 +242,25 @@ impl CoreMessages {
     pub(super) fn let_go(&mut self, now: Millis, sink: &mut impl PushSink) {
         while let Some(mail) = self.tickets.line.ready.pop_front() {
             match mail {
-                HeldMail::Letters(name, letters, from, has_waited) => {
-                    self.queued_bytes -= letters.len() + size_of::<HeldMail>();
+                HeldMail::BrokerMessages(name, broker_messages, from, has_waited) => {
+                    self.queued_bytes -= broker_messages.len() + size_of::<HeldMail>();
                     let is_own = !from.is_some_and(Neighbour::is_node);
-                    self.spread(&letters, sink);
+                    self.spread(&broker_messages, sink);
                     if is_own && has_waited && self.is_clustered {
                         self.broker.send_await(name);
                     }
                     self.tickets.late.remove(&name);
-                    self.tickets.released.extend(is_own.then_some((from, Letter::Released(name))));
+                    self.tickets.released.extend(is_own.then_some((from, BrokerMessage::Released(name))));
                 }
                 HeldMail::Missed(node, name) => {
                     let mut run = Vec::new();
                     [name; 2].into_iter().for_each(|end| end.write(&mut run));
-                    self.broker.send(node, Letter::Passed(&run));
+                    self.broker.send(node, BrokerMessage::Passed(&run));
                 }
                 HeldMail::Plain(node, bytes) => {
                     self.queued_bytes -= bytes.len() + size_of::<HeldMail>();
-                    Letter::take(&mut &bytes[..]).inspect(|letter| self.on_letter(now, Some(node), *letter, sink));
+                    BrokerMessage::take(&mut &bytes[..])
+                        .inspect(|broker_message| self.on_broker_message(now, Some(node), *broker_message, sink));
                 }
                 HeldMail::Resume(node, pause) => {
                     self.queued_bytes -= size_of::<HeldMail>();
@@ -259,11 +273,13 @@ impl CoreMessages {
     }
 
     /// Gives the messages of a ticket to the cores of this node.
-    fn spread(&mut self, mut letters: &[u8], sink: &mut impl PushSink) {
+    fn spread(&mut self, mut broker_messages: &[u8], sink: &mut impl PushSink) {
         let mut buffer = Vec::new();
-        while let Some(letter @ Letter::Publish { kind, name, body }) = Letter::take(&mut letters) {
+        while let Some(broker_message @ BrokerMessage::Publish { kind, name, body }) =
+            BrokerMessage::take(&mut broker_messages)
+        {
             if TopicKind::OF_CHANNELS.contains(&kind) {
-                self.broker.pass_on(Some(Neighbour::Node(0)), kind, name, letter);
+                self.broker.pass_on(Some(Neighbour::Node(0)), kind, name, broker_message);
                 self.deliver_behind_runs(None, (kind, name, body), &mut buffer, sink);
             }
         }
@@ -289,10 +305,10 @@ impl CoreMessages {
     /// Tells the cores of clients. Call it when their messages are posted. Returns whether there were any.
     pub(super) fn report_released(&mut self, now: Millis) -> bool {
         let released = std::mem::take(&mut self.tickets.released);
-        for &(core, letter) in &released {
+        for &(core, broker_message) in &released {
             match core {
-                Some(core) => self.broker.send(core, letter),
-                None => self.on_ticket(now, None, letter),
+                Some(core) => self.broker.send(core, broker_message),
+                None => self.on_ticket(now, None, broker_message),
             }
         }
         !released.is_empty()

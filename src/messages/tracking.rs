@@ -22,13 +22,13 @@ use gridkv_engine::reply::Reply;
 use gridkv_net::session::Push;
 
 use super::authors::{ANY_CORE, KeyAuthor};
+use super::broker_message::BrokerMessage;
 use super::delivery::array;
-use super::letter::Letter;
 use super::recent_changes::RecentChanges;
 use super::topics::{Neighbour, Subscriber, TopicKind};
 use super::{CoreMessages, PushSink};
 
-/// Most keys in one letter, and most prefixes of one client.
+/// Most keys in one broker message, and most prefixes of one client.
 const KEYS_AT_ONCE: usize = 256;
 const MOST_PREFIXES: usize = 1000;
 const NO_WRITER: (u16, u64) = (u16::MAX, 0);
@@ -264,14 +264,18 @@ impl CoreMessages {
     /// Invalidates what was lost, and what does not fit into the table.
     pub(super) fn attend_trackers(&mut self, now: Millis, sink: &mut impl PushSink) {
         if std::mem::take(&mut self.broker.has_gap) {
-            // As a letter of another node it reaches only the siblings.
-            let all = Letter::Publish { kind: TopicKind::Changes, name: b"", body: b"" };
-            self.broker.on_letter(now, Some(Neighbour::Node(0)), all);
+            // As a broker message of another node it reaches only the siblings.
+            let all = BrokerMessage::Publish { kind: TopicKind::Changes, name: b"", body: b"" };
+            self.broker.on_broker_message(now, Some(Neighbour::Node(0)), all);
             self.invalidate_all(sink);
             // Redirected invalidations may be among what was lost.
             for name in &Vec::from_iter(self.topics().names(TopicKind::Redirect).map(<[u8]>::to_vec)) {
                 let kind = TopicKind::Redirect;
-                self.broker.on_letter(now, Some(Neighbour::Node(0)), Letter::Publish { kind, name, body: b"" });
+                self.broker.on_broker_message(
+                    now,
+                    Some(Neighbour::Node(0)),
+                    BrokerMessage::Publish { kind, name, body: b"" },
+                );
                 self.deliver((kind, name, b""), &mut Vec::new(), sink);
             }
         }

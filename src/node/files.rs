@@ -153,7 +153,9 @@ fn read_holdings(data: &Path, own: Option<&Opened>) -> Result<Option<Holdings>, 
 
 /// Whether other nodes have a copy of all that this one has.
 fn can_be_refilled(own: &Opened) -> bool {
-    own.remembered.known().is_some_and(|map| map.last_life_of(own.id).is_some_and(|life| map.can_refill(life.no)))
+    own.remembered
+        .known()
+        .is_some_and(|map| map.last_life_of(own.id).is_some_and(|incarnation| map.can_refill(incarnation.no)))
 }
 
 /// Sets the data files aside after a start has failed, if they are damaged and other nodes can replace them. Returns

@@ -24,7 +24,7 @@ const MEMORY_FILE: &str = "in-memory";
 /// What a program must know of a node's directory to choose the settings that nobody has given.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct DirectorySurvey {
+pub struct DirectoryFacts {
     /// Whether it has files of data, or belongs to a cluster that has.
     pub is_on_disk: bool,
     /// Whether its cluster is in memory by somebody's choice, or has further members in memory.
@@ -35,13 +35,13 @@ pub struct DirectorySurvey {
     pub has_peers: bool,
 }
 
-impl DirectorySurvey {
+impl DirectoryFacts {
     /// Reads a directory, which may be missing or in use. Changes nothing.
-    pub fn of(dir: &Path) -> DirectorySurvey {
+    pub fn of(dir: &Path) -> DirectoryFacts {
         let has_data = fs::read_dir(dir.join("data")).is_ok_and(|mut files| files.next().is_some());
-        let Some(map) = map_in(dir) else { return DirectorySurvey { is_on_disk: has_data, ..Default::default() } };
+        let Some(map) = map_in(dir) else { return DirectoryFacts { is_on_disk: has_data, ..Default::default() } };
         let (is_on_disk, has_peers) = (has_data || map.is_on_disk(), has_several_nodes(&map));
-        DirectorySurvey {
+        DirectoryFacts {
             is_on_disk,
             is_in_memory: !is_on_disk && (has_peers || dir.join(MEMORY_FILE).exists()),
             was_in_memory: !is_on_disk,

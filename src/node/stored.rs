@@ -17,7 +17,7 @@ use gridkv_engine::command::CommandContext;
 use gridkv_engine::database::{Database, DatabaseSet};
 use gridkv_engine::disk::{DiskError, StoredItem, StoredNode, read_shards_file};
 use gridkv_engine::hash::{KeyHash, ShardId};
-use gridkv_engine::store::{LentEntry, Store, StoreError};
+use gridkv_engine::store::{RemoteEntry, Store, StoreError};
 use gridkv_net::request::packed::Transaction;
 use gridkv_net::resp::Writer;
 
@@ -241,7 +241,7 @@ fn run(store: &mut Store, shard: ShardId, request: ShareRequest<'_>, now: Millis
             if !flushed.is_empty() {
                 store.delete_in(shard, &is_chosen, KeyHash::MIN, (usize::MAX, usize::MAX), now)?;
             }
-            let mut entries = LentEntry::read_all(entries, store.keyspace(), false).into_iter().flatten();
+            let mut entries = RemoteEntry::read_all(entries, store.keyspace(), false).into_iter().flatten();
             entries.try_for_each(|entry| store.take_over(entry, now))
         }
         _ => Ok(()),

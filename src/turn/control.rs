@@ -54,7 +54,7 @@ pub(crate) fn turn(core: &CoreRc, clock_due: bool) -> bool {
         executor::spawn_later(shutdown::report(core.clone()));
     }
     if orders.health_report {
-        executor::spawn_later(health::answer_survey(core.clone()));
+        executor::spawn_later(health::answer_health_poll(core.clone()));
     }
     orders.inquiries.into_iter().for_each(|inquiry| findings::answer(core, inquiry));
     if orders.has_new_catalog {

@@ -221,7 +221,7 @@ pub(crate) fn flush(core: &Core, links: &mut Links, port: &mut RingPort<'_>, clo
         let mut state = core.state.borrow_mut();
         part.take_reports(&state).into_iter().for_each(|report| core.topology.tell_control(report));
         part.send(links, &state.gate);
-        part.send_letters(&mut state, links);
+        part.send_broker_messages(&mut state, links);
         if let Some(control) = &mut *core.control.borrow_mut() {
             control.send(links);
         }

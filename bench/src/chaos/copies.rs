@@ -24,7 +24,7 @@ pub(super) struct QuorumShare {
 pub(super) struct MapSide {
     /// The answer to `SHARDS`.
     shards: Vec<Value>,
-    /// Numbers of lives.
+    /// Numbers of incarnations.
     side: Vec<u64>,
     voters: Vec<u64>,
     leader: Option<u64>,
@@ -49,7 +49,7 @@ impl MapSide {
             let status = nodes.ask(side[0], "STATUS")?;
             Some(MapSide {
                 shards: nodes.ask(side[0], "SHARDS")?.as_array()?.clone(),
-                side: side.iter().map(|&at| Some(nodes.life(side[0], at)?.0)).collect::<Option<_>>()?,
+                side: side.iter().map(|&at| Some(nodes.incarnation(side[0], at)?.0)).collect::<Option<_>>()?,
                 voters: numbers(&status["voters"]),
                 leader: status["leader"].as_u64(),
             })
@@ -106,8 +106,8 @@ pub(super) fn shard_epochs(nodes: &NodeProcesses) -> Result<Vec<u64>, RunFailure
     })
 }
 
-/// Pairs of a life and a shard that it holds.
-pub(super) fn lives_and_shards(nodes: &NodeProcesses) -> Result<BTreeSet<(u64, u64)>, RunFailure> {
+/// Pairs of an incarnation and a shard that it holds.
+pub(super) fn incarnations_and_shards(nodes: &NodeProcesses) -> Result<BTreeSet<(u64, u64)>, RunFailure> {
     let asked = nodes.live()[0];
     nodes.wait(WHOLE, asked, "does not list its shards", || {
         let shards = nodes.ask(asked, "SHARDS")?;

@@ -99,7 +99,7 @@ pub(super) struct Incident {
     /// complete.
     pub(super) rejoined: Option<f64>,
     pub(super) whole: f64,
-    /// Number of running processes whose lives the cluster gave up.
+    /// Number of running processes whose incarnations the cluster gave up.
     pub(super) given_up: usize,
     /// Copies of the entries when all was complete, and the expected number.
     pub(super) copies: (u64, u64),
@@ -390,12 +390,14 @@ impl Course<'_, '_> {
         let (fault, damage, live) = (planned.fault, planned.fault.damage(), self.scene.nodes.live());
         let mut hit = self.choose(planned, &live, nth)?;
         let others: Vec<usize> = live.iter().copied().filter(|at| !hit.contains(at)).collect();
-        let (mut shares, mut lives, mut placed) = (None, Vec::new(), None);
+        let (mut shares, mut incarnations, mut placed) = (None, Vec::new(), None);
         if damage == Damage::Move {
-            placed =
-                Some((copies::lives_and_shards(self.scene.nodes)?, copies::sent_bytes(self.scene.nodes, self.mode)?));
+            placed = Some((
+                copies::incarnations_and_shards(self.scene.nodes)?,
+                copies::sent_bytes(self.scene.nodes, self.mode)?,
+            ));
         } else if fault.is_sudden() {
-            lives = self.lives(others[0], &hit)?;
+            incarnations = self.incarnations(others[0], &hit)?;
             shares = Some(self.shares(&others, &hit)?);
         }
 
@@ -467,7 +469,12 @@ impl Course<'_, '_> {
         all.add(&during.seen);
         all.add(&healing.seen);
         let given_up = match rejoined {
-            Some(_) => self.lives(others[0], &hit)?.iter().zip(&lives).filter(|(now, before)| now != before).count(),
+            Some(_) => self
+                .incarnations(others[0], &hit)?
+                .iter()
+                .zip(&incarnations)
+                .filter(|(now, before)| now != before)
+                .count(),
             None => 0,
         };
         let moved = placed.map(|(before, sent)| self.moved(&before, sent)).transpose()?;
@@ -561,10 +568,10 @@ impl Course<'_, '_> {
         Ok([share(others)?, share(hit)?])
     }
 
-    /// The numbers of these nodes' current lives.
-    fn lives(&self, asked: usize, of: &[usize]) -> Result<Vec<u64>, RunFailure> {
+    /// The numbers of these nodes' current incarnations.
+    fn incarnations(&self, asked: usize, of: &[usize]) -> Result<Vec<u64>, RunFailure> {
         let (nodes, what) = (&*self.scene.nodes, "does not know the nodes for the next fault");
-        of.iter().map(|&at| nodes.wait(WHOLE, asked, what, || nodes.life(asked, at).map(|(no, _)| no))).collect()
+        of.iter().map(|&at| nodes.wait(WHOLE, asked, what, || nodes.incarnation(asked, at).map(|(no, _)| no))).collect()
     }
 
     /// Waits until each of `others` considers all of `hit` unreachable; if a network is cut, also the other way
@@ -581,7 +588,7 @@ impl Course<'_, '_> {
             if start.elapsed() > patience || interrupt::requested() {
                 return None;
             }
-            let reaches = |asked: usize, of: usize| nodes.life(asked, of).is_some_and(|(_, alive)| alive);
+            let reaches = |asked: usize, of: usize| nodes.incarnation(asked, of).is_some_and(|(_, alive)| alive);
             // A node that does not answer has not reported that they are gone.
             left.retain(|&(asked, gone)| {
                 nodes.ask(asked, "MEMBERS").is_none() || gone.iter().any(|&node| reaches(asked, node))
@@ -597,7 +604,7 @@ impl Course<'_, '_> {
     /// Counts the copies that have moved since `before`, and then watches the clients for a while without moves.
     fn moved(&self, before: &BTreeSet<(u64, u64)>, sent: u64) -> Result<MovedCopies, RunFailure> {
         let nodes = &*self.scene.nodes;
-        let copies = copies::lives_and_shards(nodes)?.difference(before).count();
+        let copies = copies::incarnations_and_shards(nodes)?.difference(before).count();
         let bytes = copies::sent_bytes(nodes, self.mode)? - sent;
         let stored = self.args.entries.bytes() + self.writers.as_ref().map_or(0, CollectionWriters::bytes);
         let ideal = copies as u64 * stored / u64::from(self.args.each.shards());

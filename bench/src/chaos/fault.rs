@@ -243,7 +243,7 @@ impl ChaosFault {
                 let seeds = scene.nodes.live();
                 scene.nodes.start(node, &seeds)?;
                 let what = "does not know the node that joins";
-                scene.nodes.wait(WHOLE, seeds[0], what, || scene.nodes.life(seeds[0], node))?;
+                scene.nodes.wait(WHOLE, seeds[0], what, || scene.nodes.incarnation(seeds[0], node))?;
                 clients.use_nodes(node + 1);
                 Ok(())
             }),
@@ -387,9 +387,9 @@ fn seeds(scene: &mut Scene<'_>, hit: &[usize]) -> Vec<usize> {
 /// Tells a node to give away its copies, and waits until it has begun.
 fn begin_drain(nodes: &NodeProcesses, node: usize) -> Result<(), RunFailure> {
     let asked = *nodes.live().iter().find(|&&other| other != node).expect("a cluster has more nodes than one");
-    let (life, _) =
-        nodes.wait(WHOLE, asked, "does not know the node that is to be drained", || nodes.life(asked, node))?;
-    let no = life.to_string();
+    let (incarnation, _) =
+        nodes.wait(WHOLE, asked, "does not know the node that is to be drained", || nodes.incarnation(asked, node))?;
+    let no = incarnation.to_string();
     nodes.wait(WHOLE, asked, "does not begin to drain", || {
         let answer = nodes.call(asked, &[b"CLUSTER", b"GRIDKV", b"DRAIN", no.as_bytes()])?;
         let is_draining = matches!(&answer, ServerAnswer::Error(text) if text.contains("already"));

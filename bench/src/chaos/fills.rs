@@ -32,12 +32,12 @@ pub(super) enum FillRole {
     Source,
 }
 
-/// The copies of one shard, by the numbers of lives.
+/// The copies of one shard, by the numbers of incarnations.
 #[derive(Clone, Debug)]
 struct ShardCopies {
     replicas: Vec<u64>,
     filling: Vec<u64>,
-    /// If reads already go to the new copy of a move: the new life, and the one that it replaces.
+    /// If reads already go to the new copy of a move: the new incarnation, and the one that it replaces.
     moved: Option<(u64, Option<u64>)>,
 }
 
@@ -45,7 +45,7 @@ struct ShardCopies {
 #[derive(Clone, Debug)]
 struct FillView {
     shards: Vec<ShardCopies>,
-    /// Lives that can be reached.
+    /// Incarnations that can be reached.
     alive: BTreeSet<u64>,
     write_quorum: usize,
 }
@@ -67,23 +67,23 @@ impl FillView {
         })
     }
 
-    /// Whether a life is being filled.
+    /// Whether an incarnation is being filled.
     fn fills(&self, target: u64) -> bool {
         self.shards.iter().any(|shard| shard.filling.contains(&target))
     }
 
-    /// Whether a life has a complete copy of a shard that `target` is being filled with.
-    fn is_source(&self, life: u64, target: u64) -> bool {
-        let has = |shard: &&ShardCopies| shard.replicas.contains(&life) && !shard.filling.contains(&life);
+    /// Whether an incarnation has a complete copy of a shard that `target` is being filled with.
+    fn is_source(&self, incarnation: u64, target: u64) -> bool {
+        let has = |shard: &&ShardCopies| shard.replicas.contains(&incarnation) && !shard.filling.contains(&incarnation);
         self.shards.iter().filter(has).any(|shard| shard.filling.contains(&target))
     }
 
-    /// Whether all acknowledged data survives the end of this life.
-    fn may_die(&self, life: u64) -> bool {
+    /// Whether all acknowledged data survives the end of this incarnation.
+    fn may_die(&self, incarnation: u64) -> bool {
         self.shards.iter().all(|shard| {
             let bears = |set: &[u64]| {
-                let is_away = |no: &u64| *no == life || shard.filling.contains(no) || !self.alive.contains(no);
-                !set.contains(&life) || set.iter().filter(|no| is_away(no)).count() < self.write_quorum
+                let is_away = |no: &u64| *no == incarnation || shard.filling.contains(no) || !self.alive.contains(no);
+                !set.contains(&incarnation) || set.iter().filter(|no| is_away(no)).count() < self.write_quorum
             };
             let new: Option<Vec<u64>> = shard.moved.map(|(joining, leaving)| {
                 let stays = shard.replicas.iter().copied().filter(|no| Some(*no) != leaving && *no != joining);
@@ -108,18 +108,18 @@ pub(super) fn kill_in_fill(
     };
     let what = "sees neither copies being filled nor all copies complete";
     let found = nodes.wait(WHOLE, witness, what, || {
-        let (life, _) = nodes.life(witness, target)?;
+        let (incarnation, _) = nodes.incarnation(witness, target)?;
         let fills = fills(nodes, witness)?;
-        if fills.fills(life) {
-            return Some(Some((life, fills)));
+        if fills.fills(incarnation) {
+            return Some(Some((incarnation, fills)));
         }
         nodes.health(witness)?.is_whole(count).then_some(None)
     })?;
-    let Some((life, fills_then)) = found else { return Ok(None) };
+    let Some((incarnation, fills_then)) = found else { return Ok(None) };
     let mut sources = Vec::new();
     for &at in &others {
-        let (no, _) = nodes.wait(WHOLE, witness, "does not know a source", || nodes.life(witness, at))?;
-        if fills_then.is_source(no, life) && fills_then.may_die(no) {
+        let (no, _) = nodes.wait(WHOLE, witness, "does not know a source", || nodes.incarnation(witness, at))?;
+        if fills_then.is_source(no, incarnation) && fills_then.may_die(no) {
             sources.push(at);
         }
     }
@@ -130,8 +130,9 @@ pub(super) fn kill_in_fill(
     nodes.kill(node);
     let left = nodes.live();
     let asked = *left.iter().find(|&&at| at != target).expect("of three nodes two others are left");
-    let hit =
-        nodes.wait(WHOLE, asked, "does not say which copies are being filled", || fills(nodes, asked))?.fills(life);
+    let hit = nodes
+        .wait(WHOLE, asked, "does not say which copies are being filled", || fills(nodes, asked))?
+        .fills(incarnation);
     nodes.start(node, &left)?;
     Ok(Some(SecondKill { node, role, hit }))
 }

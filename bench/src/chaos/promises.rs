@@ -301,7 +301,7 @@ impl Verdict {
         }
     }
 
-    /// Checks that short pauses ended no life, and that requests were waiting at the paused nodes.
+    /// Checks that short pauses ended no incarnation, and that requests were waiting at the paused nodes.
     fn pauses(&mut self, incidents: &[Incident]) {
         let short: Vec<&Incident> = incidents.iter().filter(|one| one.fault == ChaosFault::Blink).collect();
         if !short.is_empty() {
@@ -556,7 +556,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fault_is_noticed_soon_and_a_short_pause_costs_no_life() {
+    fn a_fault_is_noticed_soon_and_a_short_pause_costs_no_incarnation() {
         let good = |fault| incident(fault, reads(100));
         assert_eq!(broken(&[Incident { noticed: None, ..good(ChaosFault::Pause) }]), ["faults noticed"]);
         assert!(broken(&[Incident { noticed: None, ..good(ChaosFault::Blink) }]).is_empty());

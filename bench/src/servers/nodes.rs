@@ -537,13 +537,13 @@ impl NodeProcesses {
         })
     }
 
-    /// The number of a node's current life, as node `asked` sees it, and whether it is reachable.
-    pub(crate) fn life(&self, asked: usize, of: usize) -> Option<(u64, bool)> {
+    /// The number of a node's current incarnation, as node `asked` sees it, and whether it is reachable.
+    pub(crate) fn incarnation(&self, asked: usize, of: usize) -> Option<(u64, bool)> {
         let peer = self.places[of].peer.to_string();
         let members = self.ask(asked, "MEMBERS")?;
-        let mut lives =
+        let mut incarnations =
             members.as_array()?.iter().filter(|member| member["peer"] == peer && member["standing"] != "lost");
-        let member = lives.next_back()?;
+        let member = incarnations.next_back()?;
         Some((member["no"].as_u64()?, member["alive"].as_bool()?))
     }
 

@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 
 use gridkv_engine::Millis;
 
-use super::life::OwnLife;
+use super::incarnation::OwnIncarnation;
 use super::message::{Body, Sender, Ticket};
 use super::proposals::{MapOutcome, result_of};
 use crate::ids::{NodeId, NodeNo, Now};
@@ -42,7 +42,7 @@ pub(super) struct Admission {
     closed: Option<&'static str>,
 }
 
-/// Whether the map knows a former life of this node, and not yet this one.
+/// Whether the map knows a former incarnation of this node, and not yet this one.
 fn is_returning(map: &Map, id: NodeId, boot: u64) -> bool {
     map.last_life_of(id).is_some_and(|last| last.about.boot < boot)
 }
@@ -66,28 +66,28 @@ impl Admission {
     pub(super) fn on_join(
         &mut self,
         now: Now,
-        life: &OwnLife,
+        incarnation: &OwnIncarnation,
         alive: &BTreeSet<NodeNo>,
         candidate: Candidate,
         highest: u16,
         ticket: Option<Ticket>,
     ) -> JoinAnswer {
-        if life.map().is_some_and(|map| is_returning(map, candidate.id, candidate.boot)) {
+        if incarnation.map().is_some_and(|map| is_returning(map, candidate.id, candidate.boot)) {
             self.returning.insert(candidate.id, (candidate.boot, candidate.peer));
         }
-        let Some(map) = life.map_as_member() else { return JoinAnswer::Wait };
+        let Some(map) = incarnation.map_as_member() else { return JoinAnswer::Wait };
         let admitted =
             map.life_of(candidate.id).is_some_and(|m| m.about.boot == candidate.boot && m.about == candidate);
         if admitted {
             return JoinAnswer::Map;
         }
-        // If the former life is still alive at another address, two processes use one id. If it has the same
+        // If the former incarnation is still alive at another address, two processes use one id. If it has the same
         // address it must be gone, or the new process could not listen there.
-        if let Some(at) = duplicate_address(life, alive, candidate.id, candidate.peer) {
+        if let Some(at) = duplicate_address(incarnation, alive, candidate.id, candidate.peer) {
             return JoinAnswer::Reply(Body::Taken { boot: candidate.boot, at });
         }
         let is_fresh = |at| now.mono.checked_sub(at).is_some_and(|age| age <= TICKET_MS);
-        if !ticket.is_some_and(|ticket| ticket.boot == life.about().boot && is_fresh(ticket.at)) {
+        if !ticket.is_some_and(|ticket| ticket.boot == incarnation.about().boot && is_fresh(ticket.at)) {
             return JoinAnswer::Ticket;
         }
         if let Some(why) = self.closed.filter(|_| map.last_life_of(candidate.id).is_none()) {
@@ -97,9 +97,9 @@ impl Admission {
     }
 }
 
-/// The answer to the life `boot` of the node `id` at `peer`, when the proposal to admit it has ended.
+/// The answer to the incarnation `boot` of the node `id` at `peer`, when the proposal to admit it has ended.
 pub(super) fn after_proposal(
-    life: &OwnLife,
+    incarnation: &OwnIncarnation,
     peer: SocketAddr,
     id: NodeId,
     boot: u64,
@@ -111,16 +111,16 @@ pub(super) fn after_proposal(
         ProposalOutcome::Unavailable | ProposalOutcome::Unknown => JoinAnswer::Wait,
         // If it has the address after all, it asks again.
         ProposalOutcome::Refused(MapRefusal::Stale) => JoinAnswer::Wait,
-        // The node is already in the map, or its former life is.
+        // The node is already in the map, or its former incarnation is.
         ProposalOutcome::Refused(MapRefusal::Duplicate { boot: known_boot, .. }) => {
-            match life.map().and_then(|map| map.last_life_of(id)).is_some_and(|m| m.about.peer == peer) {
+            match incarnation.map().and_then(|map| map.last_life_of(id)).is_some_and(|m| m.about.peer == peer) {
                 true => JoinAnswer::Map,
                 false => refuse(MapRefusal::Duplicate { id, boot: *known_boot }.to_string()),
             }
         }
         _ => match result_of(outcome) {
             // That epoch had no number for it.
-            Ok(()) if life.map().is_some_and(|map| map.reuses_numbers() && !has_come(map)) => JoinAnswer::Ticket,
+            Ok(()) if incarnation.map().is_some_and(|map| map.reuses_numbers() && !has_come(map)) => JoinAnswer::Ticket,
             Ok(()) => JoinAnswer::Map,
             Err(why) => refuse(why.to_string()),
         },
@@ -129,27 +129,27 @@ pub(super) fn after_proposal(
 
 /// The address of the live node with that id, if it is not `at`.
 pub(super) fn duplicate_address(
-    life: &OwnLife,
+    incarnation: &OwnIncarnation,
     alive: &BTreeSet<NodeNo>,
     id: NodeId,
     at: SocketAddr,
 ) -> Option<SocketAddr> {
-    let other = life.map()?.life_of(id).filter(|m| alive.contains(&m.no) && m.about.peer != at);
+    let other = incarnation.map()?.life_of(id).filter(|m| alive.contains(&m.no) && m.about.peer != at);
     other.map(|other| other.about.peer)
 }
 
 /// Whether this node invites an instance that knows no cluster. A node on disk may have data of a cluster that cannot
 /// admit it yet. No empty one may take its place.
-pub(super) fn invites(life: &OwnLife) -> bool {
-    life.is_member() || life.map().is_some() && life.about().storage.lasts()
+pub(super) fn invites(incarnation: &OwnIncarnation) -> bool {
+    incarnation.is_member() || incarnation.map().is_some() && incarnation.about().storage.lasts()
 }
 
 /// Whether a sender that does not fit this cluster asks to join it, and so gets the reason.
-pub(super) fn asks_to_join(life: &OwnLife, sender: &Sender, body: &Body) -> bool {
+pub(super) fn asks_to_join(incarnation: &OwnIncarnation, sender: &Sender, body: &Body) -> bool {
     match body {
         Body::Join { .. } => true,
         // It has no cluster yet, even if it names one.
-        Body::Hello(_) => life.is_member() && sender.shards != life.shards(),
+        Body::Hello(_) => incarnation.is_member() && sender.shards != incarnation.shards(),
         _ => false,
     }
 }
@@ -165,11 +165,11 @@ mod tests {
     /// An admission waits behind other changes. Meanwhile its node ends, and another one joins at the same address.
     #[test]
     fn a_late_admission_does_not_end_the_node_that_has_its_address_by_then() {
-        let mut life = OwnLife::new(candidate(1, 1), 32, 7, None, 0);
+        let mut incarnation = OwnIncarnation::new(candidate(1, 1), 32, 7, None, 0);
         let mut proposal_at = |map: &Map, candidate: &Candidate| {
-            life.on_map(Arc::new(map.clone()));
+            incarnation.on_map(Arc::new(map.clone()));
             let (now, ticket, alive) = (Now { mono: 1, wall: 1 }, Some(Ticket { boot: 1, at: 1 }), BTreeSet::new());
-            match Admission::default().on_join(now, &life, &alive, candidate.clone(), HIGHEST_VERSION, ticket) {
+            match Admission::default().on_join(now, &incarnation, &alive, candidate.clone(), HIGHEST_VERSION, ticket) {
                 JoinAnswer::Propose(proposal) => proposal,
                 other => panic!("{other:?}"),
             }
@@ -183,7 +183,8 @@ mod tests {
         // A node that can still ask is the one that listens there.
         let map = map.after(&proposal_at(&map, &first)).unwrap();
         assert!(map.life_of(first.id).is_some() && map.displaced_by(&first).is_none());
-        let answer = after_proposal(&life, first.peer, first.id, 1, &ProposalOutcome::Refused(MapRefusal::Stale));
+        let answer =
+            after_proposal(&incarnation, first.peer, first.id, 1, &ProposalOutcome::Refused(MapRefusal::Stale));
         assert!(matches!(answer, JoinAnswer::Wait), "{answer:?}");
     }
 }

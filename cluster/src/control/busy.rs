@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use gridkv_engine::Millis;
 
 use super::events::ControlOutput;
-use super::life::OwnLife;
+use super::incarnation::OwnIncarnation;
 use crate::busy::{BusyNotice, CoreStall, NOTICE_MS};
 use crate::ids::{NodeId, NodeNo};
 use crate::map::MAX_MEMBERS;
@@ -33,9 +33,10 @@ pub(super) struct BusyMembers {
 
 impl BusyMembers {
     /// Expects heartbeats of the other members, if the cores rely on them.
-    pub(super) fn on_map(&mut self, now: Millis, life: &OwnLife) {
-        let map = life.map_as_member().filter(|map| map.has_log());
-        let others = map.iter().flat_map(|map| map.present()).map(|member| member.no).filter(|&no| no != life.me());
+    pub(super) fn on_map(&mut self, now: Millis, incarnation: &OwnIncarnation) {
+        let map = incarnation.map_as_member().filter(|map| map.has_log());
+        let others =
+            map.iter().flat_map(|map| map.present()).map(|member| member.no).filter(|&no| no != incarnation.me());
         self.missed_at = others.map(|no| (no, self.missed_at.get(&no).copied().unwrap_or(now + MISSING_MS))).collect();
         self.heard_at = self.missed_at.keys().map(|no| (*no, self.heard_at.get(no).copied().unwrap_or(now))).collect();
     }
@@ -62,15 +63,18 @@ impl BusyMembers {
     pub(super) fn on_notice(
         &mut self,
         now: Millis,
-        life: &OwnLife,
+        incarnation: &OwnIncarnation,
         notice: BusyNotice,
         out: &mut ControlOutput,
     ) -> Option<NodeId> {
-        let map = life.map_as_member().filter(|map| map.cluster == notice.cluster && notice.life != life.me())?;
-        let sender = map.present().find(|member| (member.no, member.about.boot) == (notice.life, notice.boot))?;
+        let map = incarnation
+            .map_as_member()
+            .filter(|map| map.cluster == notice.cluster && notice.incarnation != incarnation.me())?;
+        let sender =
+            map.present().find(|member| (member.no, member.about.boot) == (notice.incarnation, notice.boot))?;
         let is_excused = notice.cores.contains(&(0, CoreStall::Busy)) && !self.planted.has(Bug::BusyNodeIsDown);
-        self.missed_at.entry(notice.life).and_modify(|at| *at = now + MISSING_MS);
-        self.heard_at.entry(notice.life).and_modify(|at| *at = now);
+        self.missed_at.entry(notice.incarnation).and_modify(|at| *at = now + MISSING_MS);
+        self.heard_at.entry(notice.incarnation).and_modify(|at| *at = now);
         if notice.cores.len() + notice.held_up.len() > 0 && out.busy.len() < MAX_MEMBERS {
             out.busy.push(notice);
         }

@@ -8,7 +8,7 @@ use gridkv_engine::Millis;
 
 use super::clocks::{self, Clocks};
 use super::events::{ClusterEvent, ControlOutput};
-use super::life::OwnLife;
+use super::incarnation::OwnIncarnation;
 use super::message::Body;
 use crate::ids::{NodeNo, Now};
 
@@ -28,7 +28,7 @@ impl ClockRounds {
         self.ask_at = Some(now.mono);
     }
 
-    /// Asks no more: this life is over.
+    /// Asks no more: this incarnation is over.
     pub(super) fn on_over(&mut self) {
         self.ask_at = None;
     }
@@ -46,7 +46,7 @@ impl ClockRounds {
     pub(super) fn on_deadline(
         &mut self,
         now: Now,
-        life: &OwnLife,
+        incarnation: &OwnIncarnation,
         alive: &BTreeSet<NodeNo>,
         out: &mut ControlOutput,
     ) -> bool {
@@ -54,11 +54,11 @@ impl ClockRounds {
             return false;
         }
         self.ask_at = Some(now.mono + clocks::ASK_MS);
-        let Some(map) = life.map_as_member() else { return false };
-        for member in map.present().filter(|m| m.no != life.me() && alive.contains(&m.no)) {
-            life.send(member.about.peer, Body::ClockAsked { sent: now.mono }, out);
+        let Some(map) = incarnation.map_as_member() else { return false };
+        for member in map.present().filter(|m| m.no != incarnation.me() && alive.contains(&m.no)) {
+            incarnation.send(member.about.peer, Body::ClockAsked { sent: now.mono }, out);
         }
-        let turned = self.look(now, life, alive, out);
+        let turned = self.look(now, incarnation, alive, out);
         if self.clocks.is_right() {
             // The clock may have been wrong for a moment between two checks.
             out.quarantined = out.quarantined.or(Some((false, 0)));
@@ -67,8 +67,14 @@ impl ClockRounds {
     }
 
     /// Evaluates the known clocks. Returns whether this node's quarantine has begun or ended.
-    pub(super) fn look(&mut self, now: Now, life: &OwnLife, alive: &BTreeSet<NodeNo>, out: &mut ControlOutput) -> bool {
-        let Some(map) = life.map() else { return false };
+    pub(super) fn look(
+        &mut self,
+        now: Now,
+        incarnation: &OwnIncarnation,
+        alive: &BTreeSet<NodeNo>,
+        out: &mut ControlOutput,
+    ) -> bool {
+        let Some(map) = incarnation.map() else { return false };
         let found = self.clocks.look(now, alive, map.present().count());
         out.quarantined = found.say.or(out.quarantined);
         if let Some((quarantined, ahead_ms)) = found.turned {

@@ -11,7 +11,7 @@ use std::net::SocketAddr;
 use gridkv_engine::Millis;
 
 use super::events::{ClusterEvent, ControlOutput};
-use super::life::{OwnLife, SILENT_MS};
+use super::incarnation::{OwnIncarnation, SILENT_MS};
 use super::message::{Body, Sender};
 use crate::ids::{NodeNo, Now};
 use crate::map::{Candidate, Member, Standing};
@@ -38,9 +38,9 @@ enum VoterContact {
 pub(super) struct ContactChanges {
     /// A member is newly missed. One that ended right after its admission was never alive here, so this may hold alone.
     pub(super) missed: bool,
-    /// Other lives are reachable than before.
+    /// Other incarnations are reachable than before.
     pub(super) alive: bool,
-    /// The cores were told of other lives, or that this node is cut off or no longer is.
+    /// The cores were told of other incarnations, or that this node is cut off or no longer is.
     pub(super) told_cores: bool,
     /// This node sees enough voters again, and must ask them now.
     pub(super) asks_voters: bool,
@@ -48,7 +48,7 @@ pub(super) struct ContactChanges {
 
 pub(super) struct Contact {
     settings: MembershipSettings,
-    /// Exists from the admission of a life until the next life begins.
+    /// Exists from the admission of an incarnation until the next incarnation begins.
     membership: Option<Membership>,
     swim: MembershipOutput,
     alive: BTreeSet<NodeNo>,
@@ -65,9 +65,9 @@ pub(super) struct Contact {
     answered: BTreeMap<NodeNo, Millis>,
 }
 
-/// Whether these lives are a majority of the voters.
-fn is_majority(life: &OwnLife, lives: &BTreeSet<NodeNo>) -> bool {
-    life.map().is_some_and(|map| map.is_majority(|no| lives.contains(&no)))
+/// Whether these incarnations are a majority of the voters.
+fn is_majority(incarnation: &OwnIncarnation, incarnations: &BTreeSet<NodeNo>) -> bool {
+    incarnation.map().is_some_and(|map| map.is_majority(|no| incarnations.contains(&no)))
 }
 
 impl Contact {
@@ -109,8 +109,8 @@ impl Contact {
     }
 
     /// Whether this node does not see a majority of the voters.
-    pub(super) fn is_isolated(&self, life: &OwnLife) -> bool {
-        self.membership.is_none() || !is_majority(life, &self.alive)
+    pub(super) fn is_isolated(&self, incarnation: &OwnIncarnation) -> bool {
+        self.membership.is_none() || !is_majority(incarnation, &self.alive)
     }
 
     pub(super) fn was_cut_off(&self) -> bool {
@@ -122,14 +122,19 @@ impl Contact {
         matches!(self.voters, VoterContact::Asking { .. })
     }
 
-    /// Starts to gossip with the members of the map that has admitted this life.
-    pub(super) fn on_admitted(&mut self, now: Now, life: &OwnLife, seeds: &[SocketAddr]) {
-        let Some(map) = life.map() else { return };
+    /// Starts to gossip with the members of the map that has admitted this incarnation.
+    pub(super) fn on_admitted(&mut self, now: Now, incarnation: &OwnIncarnation, seeds: &[SocketAddr]) {
+        let Some(map) = incarnation.map() else { return };
         let identity = |about: &Candidate, no| Identity { no, ..Identity::new(about.id, about.boot, about.peer) };
         let mut settings = self.settings.clone();
         settings.seeds = seeds.to_vec();
-        let mut membership = Membership::new(life.cluster(), identity(life.about(), life.me()), settings, life.seed());
-        let others = map.present().filter(|m| m.no != life.me()).map(|m| identity(&m.about, m.no));
+        let mut membership = Membership::new(
+            incarnation.cluster(),
+            identity(incarnation.about(), incarnation.me()),
+            settings,
+            incarnation.seed(),
+        );
+        let others = map.present().filter(|m| m.no != incarnation.me()).map(|m| identity(&m.about, m.no));
         membership.join(now, others, &mut self.swim);
         self.membership = Some(membership);
     }
@@ -144,16 +149,16 @@ impl Contact {
     }
 
     /// Passes on the messages of the membership.
-    pub(super) fn send_gossip(&mut self, life: &OwnLife, out: &mut ControlOutput) {
+    pub(super) fn send_gossip(&mut self, incarnation: &OwnIncarnation, out: &mut ControlOutput) {
         out.datagrams.extend(self.swim.datagrams());
         for (to, bytes) in self.swim.control() {
-            life.send(to, Body::Gossip(bytes), out);
+            incarnation.send(to, Body::Gossip(bytes), out);
         }
     }
 
-    /// Passes on the events of the membership. Returns whether the cluster has given up this life; later events are
-    /// dropped then.
-    pub(super) fn tell_events(&mut self, life: &OwnLife, out: &mut ControlOutput) -> bool {
+    /// Passes on the events of the membership. Returns whether the cluster has given up this incarnation; later events
+    /// are dropped then.
+    pub(super) fn tell_events(&mut self, incarnation: &OwnIncarnation, out: &mut ControlOutput) -> bool {
         let events: Vec<_> = self.swim.events().collect();
         for event in events {
             match event {
@@ -163,8 +168,8 @@ impl Contact {
                 MemberEvent::Renamed { .. } => {}
                 // Only this matters: whether the map can be changed from here. See `is_isolated`.
                 MemberEvent::Isolated(_) => {}
-                MemberEvent::DuplicateId { boot } if boot > life.about().boot => {
-                    // The map has forgotten that life, but gossip heeds no lower boot as long as it knows it.
+                MemberEvent::DuplicateId { boot } if boot > incarnation.about().boot => {
+                    // The map has forgotten that incarnation, but gossip heeds no lower boot as long as it knows it.
                     if self.membership.as_ref().and_then(Membership::former_boot) == Some(boot) {
                         return true;
                     }
@@ -177,11 +182,11 @@ impl Contact {
         false
     }
 
-    /// Finds out which lives are alive and whether this node is cut off, and tells the cores of a change.
-    pub(super) fn look(&mut self, now: Now, life: &OwnLife, out: &mut ControlOutput) -> ContactChanges {
+    /// Finds out which incarnations are alive and whether this node is cut off, and tells the cores of a change.
+    pub(super) fn look(&mut self, now: Now, incarnation: &OwnIncarnation, out: &mut ControlOutput) -> ContactChanges {
         let mut changes = ContactChanges::default();
-        let (Some(map), Some(membership)) = (life.map(), &self.membership) else { return changes };
-        let is_alive = |m: &&Member| m.no == life.me() || membership.is_alive(m.about.id, m.about.boot);
+        let (Some(map), Some(membership)) = (incarnation.map(), &self.membership) else { return changes };
+        let is_alive = |m: &&Member| m.no == incarnation.me() || membership.is_alive(m.about.id, m.about.boot);
         let alive: BTreeSet<NodeNo> = map.present().filter(is_alive).map(|m| m.no).collect();
         let listed = map.members.iter().filter(|m| m.standing != Standing::Lost);
         let away: Vec<NodeNo> = listed.map(|m| m.no).filter(|no| !alive.contains(no)).collect();
@@ -200,7 +205,7 @@ impl Contact {
         }
         changes.alive = alive != self.alive;
         self.alive = alive;
-        changes.asks_voters = self.look_at_voters(now, life);
+        changes.asks_voters = self.look_at_voters(now, incarnation);
         let isolated = !matches!(self.voters, VoterContact::Current);
         changes.told_cores = changes.alive || isolated != self.isolated;
         if changes.told_cores {
@@ -215,28 +220,29 @@ impl Contact {
     }
 
     /// Updates what is known about the voters. Returns whether they must be asked: this node sees enough of them again.
-    fn look_at_voters(&mut self, now: Now, life: &OwnLife) -> bool {
-        let has_answered = |no| no == life.me() || self.answered.get(&no).is_some_and(|at| at + LEASE_MS > now.mono);
-        let has_lease = life.map().is_some_and(|map| map.is_majority(has_answered));
-        if self.is_isolated(life) || !has_lease {
+    fn look_at_voters(&mut self, now: Now, incarnation: &OwnIncarnation) -> bool {
+        let has_answered =
+            |no| no == incarnation.me() || self.answered.get(&no).is_some_and(|at| at + LEASE_MS > now.mono);
+        let has_lease = incarnation.map().is_some_and(|map| map.is_majority(has_answered));
+        if self.is_isolated(incarnation) || !has_lease {
             self.voters = VoterContact::Lost;
             return false;
         }
         let was_lost = matches!(self.voters, VoterContact::Lost);
         if was_lost {
-            self.voters = VoterContact::Asking { since: now.mono, by: BTreeSet::from([life.me()]) };
+            self.voters = VoterContact::Asking { since: now.mono, by: BTreeSet::from([incarnation.me()]) };
         }
-        if matches!(&self.voters, VoterContact::Asking { by, .. } if is_majority(life, by)) {
+        if matches!(&self.voters, VoterContact::Asking { by, .. } if is_majority(incarnation, by)) {
             self.voters = VoterContact::Current;
         }
         was_lost
     }
 
     /// A member has answered the question that was `sent` then. Returns whether that confirms this node's map.
-    pub(super) fn on_answer(&mut self, now: Now, life: &OwnLife, sender: &Sender, sent: Millis) -> bool {
+    pub(super) fn on_answer(&mut self, now: Now, incarnation: &OwnIncarnation, sender: &Sender, sent: Millis) -> bool {
         self.answered.entry(sender.no).and_modify(|at| *at = sent.min(now.mono).max(*at));
         match &mut self.voters {
-            VoterContact::Asking { since, by } if sent >= *since && sender.epoch <= life.epoch() => {
+            VoterContact::Asking { since, by } if sent >= *since && sender.epoch <= incarnation.epoch() => {
                 by.insert(sender.no);
                 true
             }
@@ -254,7 +260,7 @@ impl Contact {
         }
     }
 
-    /// Stops gossiping, and tells the cores that the next life reaches nobody yet.
+    /// Stops gossiping, and tells the cores that the next incarnation reaches nobody yet.
     pub(super) fn rejoin(&mut self, out: &mut ControlOutput) {
         self.membership = None;
         self.alive.clear();

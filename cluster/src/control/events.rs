@@ -13,7 +13,7 @@ use super::Control;
 use super::watch::{self, Moved};
 use crate::busy::BusyNotice;
 use crate::hand_over::HandOverOrder;
-use crate::health::HealthSurvey;
+use crate::health::HealthPoll;
 use crate::ids::{NodeId, NodeNo};
 use crate::map::Map;
 #[cfg(doc)]
@@ -22,7 +22,7 @@ use crate::register;
 /// An event for logs, metrics and applications.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ClusterEvent {
-    /// This life was admitted.
+    /// This incarnation was admitted.
     Admitted(NodeNo),
     /// Nobody knew a cluster, and this node was chosen to found one.
     Founds {
@@ -73,10 +73,10 @@ pub enum ClusterEvent {
     Refused(String),
     /// Another process runs with this node's id.
     Duplicate {
-        /// The life that the others know.
+        /// The incarnation that the others know.
         boot: u64,
     },
-    /// The cluster has continued without this life. The node may return as another life.
+    /// The cluster has continued without this incarnation. The node may return as another incarnation.
     Expelled,
     /// The only voter of the cluster, at that address, has been unreachable for a while. Without it the map cannot
     /// change: no node is admitted, and no copy is replaced. Reported once.
@@ -95,10 +95,10 @@ pub struct ControlOutput {
     /// In this order: the data that must be on disk, and the messages that may leave after that. If writing fails,
     /// these messages and all later ones in this list must not leave.
     pub disk: VecDeque<Disk>,
-    /// A map for all cores, with this life's number in it (0 = none). Call [`Control::on_adopted`] when all cores
-    /// have it.
+    /// A map for all cores, with this incarnation's number in it (0 = none). Call [`Control::on_adopted`] when all
+    /// cores have it.
     pub adopt: Option<(Arc<Map>, NodeNo)>,
-    /// The reachable lives, for all cores, and whether this node must assume that it is cut off.
+    /// The reachable incarnations, for all cores, and whether this node must assume that it is cut off.
     pub alive: Option<(BTreeSet<NodeNo>, bool)>,
     /// Whether this node's clock is wrong, so that all cores must let other nodes make versions; and by how much
     /// the clock is behind. A right clock is reported every few seconds.
@@ -114,14 +114,14 @@ pub struct ControlOutput {
     pub has_network_news: bool,
     /// Events.
     pub events: Vec<ClusterEvent>,
-    /// Failovers that this node has had chosen: a life, and how many of its shards have other primaries now.
+    /// Failovers that this node has had chosen: an incarnation, and how many of its shards have other primaries now.
     pub deposed: Vec<(NodeNo, usize)>,
     /// Results of [`Control::propose`], by token: an error gives the reason of a refusal.
     pub proposed: Vec<(u64, super::ProposalResult)>,
     /// What members have sent with [`Control::call`].
     pub calls: Vec<(NodeNo, Vec<u8>)>,
-    /// Results of [`Control::survey`], by round.
-    pub surveys: Vec<(u64, HealthSurvey)>,
+    /// Results of [`Control::health_poll`], by round.
+    pub health_polls: Vec<(u64, HealthPoll)>,
     /// A member asks for this node's health: gather it from now on, and call [`Control::on_health`].
     pub wants_health: bool,
     /// This node is about to leave: begin no further request of a client, and call [`Control::on_answered`] when none

@@ -9,7 +9,7 @@
 //! ```
 //!
 //! Naming a primary is always safe, so nothing here must be exact: a wrong or double decision only costs a promotion.
-//! Suspicion never gives up a life. Doubts are repeated while they last, so lost messages need no care.
+//! Suspicion never gives up an incarnation. Doubts are repeated while they last, so lost messages need no care.
 //!
 //! A primary also reports that it has asked all replicas, and none has a log; or that its copy would overrule what a
 //! replica has rightly. Only then is a loss accepted here.
@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use gridkv_engine::Millis;
 
 use super::events::ControlOutput;
-use super::life::OwnLife;
+use super::incarnation::OwnIncarnation;
 use super::message::{Body, ShardDoubt};
 use super::proposals::MapOutcome;
 use crate::ids::{NodeNo, Now};
@@ -65,9 +65,14 @@ pub(super) struct DoubtSender {
 }
 
 impl DoubtSender {
-    pub(super) fn on_doubt(&mut self, now: Now, life: &OwnLife, PrimaryDoubt { shard, term, reason }: PrimaryDoubt) {
+    pub(super) fn on_doubt(
+        &mut self,
+        now: Now,
+        incarnation: &OwnIncarnation,
+        PrimaryDoubt { shard, term, reason }: PrimaryDoubt,
+    ) {
         let mut doubt = ShardDoubt { shard: shard.0, term, last: None, best: None };
-        let Some(map) = life.map_as_member() else { return };
+        let Some(map) = incarnation.map_as_member() else { return };
         let Some(placement) = doubted(map, &doubt) else { return };
         match reason {
             DoubtReason::Silent { last } => doubt.last = last,
@@ -88,12 +93,12 @@ impl DoubtSender {
     pub(super) fn on_deadline(
         &mut self,
         now: Now,
-        life: &OwnLife,
+        incarnation: &OwnIncarnation,
         alive: &BTreeSet<NodeNo>,
         is_unfit: bool,
         out: &mut ControlOutput,
     ) {
-        let (Some(_), Some(map)) = (self.send_at.take(), life.map_as_member()) else { return };
+        let (Some(_), Some(map)) = (self.send_at.take(), incarnation.map_as_member()) else { return };
         self.doubts.retain(|_, own| holds(now, map, &own.doubt, own.at));
         let silent = self.doubts.values().filter(|own| own.doubt.best.is_none());
         let suspects: BTreeSet<NodeNo> = silent.filter_map(|own| doubted(map, &own.doubt)).map(|p| p.primary).collect();
@@ -105,7 +110,7 @@ impl DoubtSender {
             let is_due = |own: &&OwnDoubt| !own.is_sent && own.since + place * NEXT_VOTER_MS <= now.mono;
             let doubts: Vec<ShardDoubt> = self.doubts.values().filter(is_due).map(|own| own.doubt).collect();
             if !doubts.is_empty() {
-                life.send(voter.about.peer, Body::Doubts { doubts, is_unfit }, out);
+                incarnation.send(voter.about.peer, Body::Doubts { doubts, is_unfit }, out);
             }
         }
         self.doubts.values_mut().for_each(|own| own.is_sent = true);
@@ -120,7 +125,7 @@ struct DoubtReport {
     at: Millis,
 }
 
-/// Whether a life has a complete copy in the old set.
+/// Whether an incarnation has a complete copy in the old set.
 fn is_complete(map: &Map, placement: &Placement, no: NodeNo) -> bool {
     placement.replicas.iter().any(|r| r.node == no && !r.filling) && map.member(no).is_some_and(|m| !m.is_over())
 }
@@ -136,8 +141,15 @@ pub(super) struct FailoverJudge {
 }
 
 impl FailoverJudge {
-    pub(super) fn on_doubts(&mut self, now: Now, life: &OwnLife, from: NodeNo, doubts: &[ShardDoubt], is_unfit: bool) {
-        let Some(map) = life.map_as_member() else { return };
+    pub(super) fn on_doubts(
+        &mut self,
+        now: Now,
+        incarnation: &OwnIncarnation,
+        from: NodeNo,
+        doubts: &[ShardDoubt],
+        is_unfit: bool,
+    ) {
+        let Some(map) = incarnation.map_as_member() else { return };
         for &doubt in doubts {
             let is_valid = |p: &Placement| is_complete(map, p, from) && doubt.best.is_some() == (from == p.primary);
             if doubted(map, &doubt).is_some_and(is_valid) {
@@ -158,11 +170,11 @@ impl FailoverJudge {
     pub(super) fn on_deadline(
         &mut self,
         now: Now,
-        life: &OwnLife,
+        incarnation: &OwnIncarnation,
         may_propose: impl Fn() -> bool,
     ) -> Option<(MapChange, Vec<(NodeNo, usize)>)> {
         self.look_at.take_if(|at| *at <= now.mono)?;
-        let map = life.map_as_member()?;
+        let map = incarnation.map_as_member()?;
         self.reports.retain(|&shard, reports| {
             let placement = &map.placements[usize::from(shard)];
             reports.retain(|&no, report| holds(now, map, &report.doubt, report.at) && is_complete(map, placement, no));

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use gridkv_engine::Millis;
 
 use super::events::ControlOutput;
-use super::life::OwnLife;
+use super::incarnation::OwnIncarnation;
 use super::message::Body;
 use crate::ids::Now;
 use crate::map::{Map, MapChange};
@@ -39,8 +39,8 @@ impl MapForks {
     }
 
     /// Looks at a chosen map. Returns whether it is of another branch.
-    pub(super) fn on_chosen(&mut self, now: Now, life: &OwnLife, map: &Map) -> bool {
-        if !life.map().is_some_and(|own| own.has_parted_from(map)) || self.planted.has(Bug::ForksUnnoticed) {
+    pub(super) fn on_chosen(&mut self, now: Now, incarnation: &OwnIncarnation, map: &Map) -> bool {
+        if !incarnation.map().is_some_and(|own| own.has_parted_from(map)) || self.planted.has(Bug::ForksUnnoticed) {
             return false;
         }
         let replaces = |known: &Map| match known.has_parted_from(map) {
@@ -54,20 +54,22 @@ impl MapForks {
         true
     }
 
-    /// Call it when `life` has taken a map.
-    pub(super) fn on_map(&mut self, life: &OwnLife) {
-        self.rival.take_if(|(rival, _)| !life.map().is_some_and(|own| own.has_parted_from(rival)));
+    /// Call it when `incarnation` has taken a map.
+    pub(super) fn on_map(&mut self, incarnation: &OwnIncarnation) {
+        self.rival.take_if(|(rival, _)| !incarnation.map().is_some_and(|own| own.has_parted_from(rival)));
     }
 
     /// The map of another branch, if that wins against this node's.
-    pub(super) fn winner(&self, life: &OwnLife) -> Option<&Arc<Map>> {
+    pub(super) fn winner(&self, incarnation: &OwnIncarnation) -> Option<&Arc<Map>> {
         let (rival, _) = self.rival.as_ref()?;
-        rival.wins_against(life.map()?).then_some(rival)
+        rival.wins_against(incarnation.map()?).then_some(rival)
     }
 
     /// Whether a voter must refuse a value: it would undo a chosen map, or go on with another branch.
-    pub(super) fn forbids(&self, life: &OwnLife, value: &[u8]) -> bool {
-        let Some(chosen) = self.winner(life).or(life.map()).filter(|map| map.has_log()) else { return false };
+    pub(super) fn forbids(&self, incarnation: &OwnIncarnation, value: &[u8]) -> bool {
+        let Some(chosen) = self.winner(incarnation).or(incarnation.map()).filter(|map| map.has_log()) else {
+            return false;
+        };
         Map::decode(value).is_ok_and(|map| map.is_superseded_by(chosen)) && !self.planted.has(Bug::ForksUnnoticed)
     }
 
@@ -76,15 +78,20 @@ impl MapForks {
     }
 
     /// Shows both maps to the nodes of both branches, if that is due. Returns the change that ends the fork.
-    pub(super) fn on_deadline(&mut self, now: Now, life: &OwnLife, out: &mut ControlOutput) -> Option<MapChange> {
+    pub(super) fn on_deadline(
+        &mut self,
+        now: Now,
+        incarnation: &OwnIncarnation,
+        out: &mut ControlOutput,
+    ) -> Option<MapChange> {
         let (rival, act_at) = self.rival.as_mut().filter(|(_, act_at)| *act_at <= now.mono)?;
         *act_at = now.mono + AGAIN_MS;
-        let (own, rival) = (life.map()?, &*rival);
+        let (own, rival) = (incarnation.map()?, &*rival);
         let (winner, loser) = if rival.wins_against(own) { (rival, own) } else { (own, rival) };
-        let others = own.present().chain(rival.present()).filter(|member| member.about.id != life.about().id);
+        let others = own.present().chain(rival.present()).filter(|member| member.about.id != incarnation.about().id);
         let peers: BTreeSet<_> = others.map(|member| member.about.peer).collect();
         for map in [winner, loser] {
-            let bytes = life.envelope(Body::Map(map.encode()));
+            let bytes = incarnation.envelope(Body::Map(map.encode()));
             out.messages.extend(peers.iter().map(|&peer| (peer, bytes.clone())));
         }
         Some(MapChange::Abandon(Box::new((**loser).clone())))

@@ -11,7 +11,7 @@ use gridkv_engine::Millis;
 use gridkv_engine::hash::ShardId;
 
 use super::events::ControlOutput;
-use super::life::OwnLife;
+use super::incarnation::OwnIncarnation;
 use super::message::Body;
 use crate::generation::{GenerationReport, PartsReport, next_step};
 use crate::ids::NodeNo;
@@ -22,9 +22,11 @@ use crate::planted::{Bug, Planted};
 const PATIENCE_MS: Millis = 400;
 
 /// Brings the report of one of this node's cores to the node that collects them.
-pub(super) fn send_report(life: &OwnLife, report: GenerationReport, out: &mut ControlOutput) {
-    if let Some(peer) = life.map_as_member().and_then(|map| life.address_of(map.placement(map.lead_shard()).primary)) {
-        life.send(peer, Body::GenerationReport(Box::new(report)), out);
+pub(super) fn send_report(incarnation: &OwnIncarnation, report: GenerationReport, out: &mut ControlOutput) {
+    if let Some(peer) =
+        incarnation.map_as_member().and_then(|map| incarnation.address_of(map.placement(map.lead_shard()).primary))
+    {
+        incarnation.send(peer, Body::GenerationReport(Box::new(report)), out);
     }
 }
 
@@ -42,11 +44,11 @@ impl GenerationReports {
     /// Returns the step to propose, if any.
     pub(super) fn on_report(
         &mut self,
-        (now, life): (Millis, &OwnLife),
+        (now, incarnation): (Millis, &OwnIncarnation),
         (from, report): (NodeNo, GenerationReport),
         planted: Planted,
     ) -> Option<MapChange> {
-        let map = life.map_as_member().filter(|map| map.member(from).is_some())?;
+        let map = incarnation.map_as_member().filter(|map| map.member(from).is_some())?;
         let report = match report {
             GenerationReport::Parts(report) => report,
             GenerationReport::Stalled(generation) => {

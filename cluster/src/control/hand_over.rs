@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use gridkv_engine::Millis;
 
 use super::events::ControlOutput;
-use super::life::OwnLife;
+use super::incarnation::OwnIncarnation;
 use super::message::Body;
 use super::proposals::{MapOutcome, ProposalWaiter};
 use crate::hand_over::{EndingTerm, HandOverOrder, HandOverReport};
@@ -38,7 +38,7 @@ const UNORDERED_MS: Millis = 10_000;
 struct OpenHandOver {
     /// `None` once it is proposed.
     change: Option<(MapChange, ProposalWaiter)>,
-    /// The lives on which the planner has counted for it.
+    /// The incarnations on which the planner has counted for it.
     alive: BTreeSet<NodeNo>,
     terms: Vec<EndingTerm>,
     /// When each primary was last heard.
@@ -94,7 +94,8 @@ impl HandOverLeader {
         None
     }
 
-    /// Drops a change that counts on a life which does not answer any more. It might give that life the only copy.
+    /// Drops a change that counts on an incarnation which does not answer any more. It might give that incarnation the
+    /// only copy.
     pub(super) fn drop_if_outdated(&mut self, answers: impl Fn(NodeNo) -> bool) {
         self.open.take_if(|open| open.change.is_some() && !open.alive.iter().all(|no| answers(*no)));
     }
@@ -124,10 +125,10 @@ impl HandOverLeader {
     pub(super) fn advance(
         &mut self,
         now: Millis,
-        life: &OwnLife,
+        incarnation: &OwnIncarnation,
         out: &mut ControlOutput,
     ) -> Option<(MapChange, ProposalWaiter)> {
-        let (mut open, map) = (self.open.take()?, life.map_as_member()?);
+        let (mut open, map) = (self.open.take()?, incarnation.map_as_member()?);
         let placement = |ending: &EndingTerm| &map.placements[usize::from(ending.shard)];
         open.terms.retain(|ending| placement(ending).term() == ending.term);
         if open.order_at + REPEAT_MS <= now {
@@ -149,7 +150,7 @@ impl HandOverLeader {
         }
         if open.order_at <= now {
             open.order_at = now + REPEAT_MS;
-            let bytes = life.envelope(Body::HandOver(HandOverOrder { sent: now, terms: open.terms.clone() }));
+            let bytes = incarnation.envelope(Body::HandOver(HandOverOrder { sent: now, terms: open.terms.clone() }));
             out.messages.extend(map.present().map(|member| (member.about.peer, bytes.clone())));
         }
         self.open = Some(open);
@@ -174,15 +175,15 @@ mod tests {
             let transition = Transition::First { node: NodeNo(old.0 % 3 + 1) };
             let change = MapChange::Steps(vec![ShardStep { shard: 0, epoch: map.placements[0].epoch, transition }]);
             let view = PlannerView { alive: (1..=3).map(NodeNo).collect(), full: [old].into(), ..Default::default() };
-            let mut life = OwnLife::new(map.members[0].about.clone(), 32, map.cluster, None, 0);
-            life.on_map(Arc::new(map.clone()));
+            let mut incarnation = OwnIncarnation::new(map.members[0].about.clone(), 32, map.cluster, None, 0);
+            incarnation.on_map(Arc::new(map.clone()));
 
             let mut leader = HandOverLeader::default();
             assert!(leader.on_planned(0, &map, (change, ProposalWaiter::Nobody), &view).is_none());
             let proposal = (0..PATIENCE_MS).find(|&now| {
                 let shards = Vec::from_iter(reports_at.filter(|at| *at <= now).map(|_| 0));
                 leader.on_report(now, &map, old, &HandOverReport { sent: now, shards });
-                leader.advance(now, &life, out).is_some()
+                leader.advance(now, &incarnation, out).is_some()
             });
             assert_eq!(proposal, Some(proposed_at));
         }

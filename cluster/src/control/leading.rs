@@ -16,8 +16,8 @@ use gridkv_engine::hash::ShardId;
 use super::contact::{Contact, ContactChanges};
 use super::events::ControlOutput;
 use super::hand_over::HandOverLeader;
+use super::incarnation::OwnIncarnation;
 use super::joiners::JoinerWatch;
-use super::life::OwnLife;
 use super::message::Body;
 use super::proposals::{MapOutcome, ProposalWaiter};
 use super::status::MemberStatus;
@@ -102,8 +102,8 @@ impl Leading {
     }
 
     /// The node that plans, as far as this node can see.
-    pub(super) fn leader(&self, life: &OwnLife, alive: &BTreeSet<NodeNo>) -> Option<NodeNo> {
-        let map = life.map()?;
+    pub(super) fn leader(&self, incarnation: &OwnIncarnation, alive: &BTreeSet<NodeNo>) -> Option<NodeNo> {
+        let map = incarnation.map()?;
         let seats: BTreeSet<NodeNo> = map.voters.iter().copied().collect();
         let voters = seats.into_iter().filter_map(|seat| map.seated(seat)).map(|m| m.no);
         // A probation does not count: nodes that have run for different times would disagree about it for minutes.
@@ -111,7 +111,7 @@ impl Leading {
         voters.filter(|no| self.answers(alive, *no)).min_by_key(hindrance)
     }
 
-    /// Whether a life is reachable, and has not fallen silent while shards moved to it.
+    /// Whether an incarnation is reachable, and has not fallen silent while shards moved to it.
     fn answers(&self, alive: &BTreeSet<NodeNo>, no: NodeNo) -> bool {
         alive.contains(&no) && !self.joiners.is_silent(no)
     }
@@ -125,7 +125,7 @@ impl Leading {
         self.statuses().filter(|(_, status)| status.is_full).map(|(no, _)| no)
     }
 
-    /// Begins the planning of a life.
+    /// Begins the planning of an incarnation.
     pub(super) fn on_admitted(&mut self, now: Now) {
         self.plan_at = now.mono;
     }
@@ -144,15 +144,15 @@ impl Leading {
         self.joiners.on_heard(now.mono, from);
     }
 
-    pub(super) fn on_status(&mut self, now: Now, life: &OwnLife, from: NodeNo, status: MemberStatus) {
-        if life.map().is_some_and(|map| map.member(from).is_some()) {
+    pub(super) fn on_status(&mut self, now: Now, incarnation: &OwnIncarnation, from: NodeNo, status: MemberStatus) {
+        if incarnation.map().is_some_and(|map| map.member(from).is_some()) {
             self.statuses.insert(from, (status, now.mono));
             self.plan_soon(now);
         }
     }
 
-    pub(super) fn on_syncing(&mut self, now: Now, life: &OwnLife, from: NodeNo) {
-        if life.map().is_some_and(|map| map.has_log() && map.member(from).is_some()) {
+    pub(super) fn on_syncing(&mut self, now: Now, incarnation: &OwnIncarnation, from: NodeNo) {
+        if incarnation.map().is_some_and(|map| map.has_log() && map.member(from).is_some()) {
             self.syncing.insert(from, now.mono);
         }
     }
@@ -167,15 +167,15 @@ impl Leading {
     pub(super) fn report_syncing(
         &mut self,
         now: Now,
-        life: &OwnLife,
+        incarnation: &OwnIncarnation,
         alive: &BTreeSet<NodeNo>,
         out: &mut ControlOutput,
     ) {
-        let Some(leader) = self.leader(life, alive) else { return };
-        if leader == life.me() {
-            self.on_syncing(now, life, leader);
-        } else if let Some(peer) = life.address_of(leader) {
-            life.send(peer, Body::Syncing, out);
+        let Some(leader) = self.leader(incarnation, alive) else { return };
+        if leader == incarnation.me() {
+            self.on_syncing(now, incarnation, leader);
+        } else if let Some(peer) = incarnation.address_of(leader) {
+            incarnation.send(peer, Body::Syncing, out);
         }
     }
 
@@ -183,34 +183,40 @@ impl Leading {
     pub(super) fn report(
         &mut self,
         now: Now,
-        life: &OwnLife,
+        incarnation: &OwnIncarnation,
         alive: &BTreeSet<NodeNo>,
         status: MemberStatus,
         out: &mut ControlOutput,
     ) {
-        let Some(leader) = self.leader(life, alive).filter(|_| life.is_member()) else { return };
-        if leader == life.me() {
-            self.on_status(now, life, leader, status);
-        } else if let Some(peer) = life.address_of(leader) {
-            life.send(peer, status.into_body(), out);
+        let Some(leader) = self.leader(incarnation, alive).filter(|_| incarnation.is_member()) else { return };
+        if leader == incarnation.me() {
+            self.on_status(now, incarnation, leader, status);
+        } else if let Some(peer) = incarnation.address_of(leader) {
+            incarnation.send(peer, status.into_body(), out);
         }
     }
 
-    /// Forgets the reports of lives that are gone.
+    /// Forgets the reports of incarnations that are gone.
     pub(super) fn on_map(&mut self, map: &Map) {
         self.statuses.retain(|no, _| map.member(*no).is_some());
         self.answered.retain(|no| map.member(*no).is_some());
         self.syncing.retain(|no, _| map.member(*no).is_some());
     }
 
-    pub(super) fn on_contact(&mut self, now: Now, life: &OwnLife, alive: &BTreeSet<NodeNo>, changes: ContactChanges) {
+    pub(super) fn on_contact(
+        &mut self,
+        now: Now,
+        incarnation: &OwnIncarnation,
+        alive: &BTreeSet<NodeNo>,
+        changes: ContactChanges,
+    ) {
         if changes.missed || changes.told_cores {
             self.plan_soon(now);
         }
         if changes.alive {
             // A node that is gone may have left a change unfinished.
             self.must_read |= self.led;
-            self.watch_joiners(now, life, alive);
+            self.watch_joiners(now, incarnation, alive);
         }
     }
 
@@ -230,28 +236,28 @@ impl Leading {
 
     /// A voter watches the nodes that shards move to, and meanwhile the voters that would lead before it: it may have
     /// to turn the moves back in their place.
-    pub(super) fn watch_joiners(&mut self, now: Now, life: &OwnLife, alive: &BTreeSet<NodeNo>) {
-        let Some(map) = life.map() else { return };
+    pub(super) fn watch_joiners(&mut self, now: Now, incarnation: &OwnIncarnation, alive: &BTreeSet<NodeNo>) {
+        let Some(map) = incarnation.map() else { return };
         let mut watched = BTreeSet::new();
-        if let Some(me) = map.member(life.me()).filter(|me| map.voters.contains(&me.seat)) {
+        if let Some(me) = map.member(incarnation.me()).filter(|me| map.voters.contains(&me.seat)) {
             watched.extend(map.placements.iter().filter_map(|placement| placement.joining));
             if !watched.is_empty() {
                 let before = map.voters.iter().filter(|seat| **seat < me.seat);
                 watched.extend(before.filter_map(|&seat| map.seated(seat)).map(|voter| voter.no));
             }
         }
-        watched.retain(|no| *no != life.me() && alive.contains(no));
+        watched.retain(|no| *no != incarnation.me() && alive.contains(no));
         self.joiners.watch(now.mono, watched, alive);
     }
 
     /// Asks the nodes that shards move to for a sign of life, if that is due: their clocks.
-    pub(super) fn ask_joiners(&mut self, now: Now, life: &OwnLife, out: &mut ControlOutput) {
+    pub(super) fn ask_joiners(&mut self, now: Now, incarnation: &OwnIncarnation, out: &mut ControlOutput) {
         if self.joiners.next_deadline().is_none_or(|at| at > now.mono) {
             return;
         }
         for no in self.joiners.on_deadline(now.mono) {
-            if let Some(peer) = life.address_of(no) {
-                life.send(peer, Body::ClockAsked { sent: now.mono }, out);
+            if let Some(peer) = incarnation.address_of(no) {
+                incarnation.send(peer, Body::ClockAsked { sent: now.mono }, out);
             }
             if self.joiners.is_silent(no) {
                 self.plan_at = self.plan_at.min(now.mono);
@@ -264,12 +270,12 @@ impl Leading {
         self.hand_over.drop_if_outdated(|no| alive.contains(&no) && !self.joiners.is_silent(no));
     }
 
-    /// Plans no more: this life is over.
+    /// Plans no more: this incarnation is over.
     pub(super) fn on_over(&mut self) {
         self.plan_at = Millis::MAX;
     }
 
-    /// The next life has heard nobody.
+    /// The next incarnation has heard nobody.
     pub(super) fn rejoin(&mut self) {
         self.statuses.clear();
         self.joiners = JoinerWatch::default();
@@ -293,20 +299,20 @@ impl Leading {
     pub(super) fn plan(
         &mut self,
         now: Now,
-        life: &OwnLife,
+        incarnation: &OwnIncarnation,
         contact: &Contact,
         is_busy: bool,
         out: &mut ControlOutput,
     ) -> Option<PlannedProposal> {
         self.plan_at = now.mono + PLAN_MS;
-        let map = life.map()?;
-        let leads = life.is_member() && self.leader(life, contact.alive()) == Some(life.me());
+        let map = incarnation.map()?;
+        let leads = incarnation.is_member() && self.leader(incarnation, contact.alive()) == Some(incarnation.me());
         self.must_read |= leads && !self.led;
         self.led = leads;
         if !leads {
             self.planner.on_following();
         }
-        if self.must_read && life.is_member() && !is_busy && self.read_at <= now.mono {
+        if self.must_read && incarnation.is_member() && !is_busy && self.read_at <= now.mono {
             (self.must_read, self.read_at) = (false, now.mono + READ_MS);
             return Some(PlannedProposal::Read);
         }
@@ -314,10 +320,10 @@ impl Leading {
         if !leads || is_busy || self.hand_over.holds_change() {
             return None;
         }
-        let view = self.view(now, life, map, contact);
+        let view = self.view(now, incarnation, map, contact);
         let change = self.planner.plan(now.mono, map, &view);
         for member in self.planner.relieved(now.mono, map, &view) {
-            life.send(member.about.peer, Body::Relieved { boot: member.about.boot }, out);
+            incarnation.send(member.about.peer, Body::Relieved { boot: member.about.boot }, out);
         }
         if let Some(at) = self.planner.next_deadline() {
             self.plan_at = self.plan_at.min(at.max(now.mono + PLAN_SOON_MS));
@@ -325,8 +331,8 @@ impl Leading {
         let change = change?;
         let waiter = match &change {
             MapChange::Voters(_) | MapChange::VotersDone => ProposalWaiter::Voters,
-            MapChange::Leave { life: leaver, .. } => {
-                life.address_of(*leaver).map_or(ProposalWaiter::Nobody, ProposalWaiter::Leaver)
+            MapChange::Leave { incarnation: leaver, .. } => {
+                incarnation.address_of(*leaver).map_or(ProposalWaiter::Nobody, ProposalWaiter::Leaver)
             }
             _ => ProposalWaiter::Nobody,
         };
@@ -335,7 +341,7 @@ impl Leading {
     }
 
     /// The cluster as the planner gets to see it.
-    fn view(&self, now: Now, life: &OwnLife, map: &Map, contact: &Contact) -> PlannerView {
+    fn view(&self, now: Now, incarnation: &OwnIncarnation, map: &Map, contact: &Contact) -> PlannerView {
         let alive = contact.alive();
         let filled = self
             .statuses()
@@ -351,7 +357,7 @@ impl Leading {
             alive: alive.iter().copied().filter(|no| self.answers(alive, *no)).collect(),
             adopted,
             filled: filled.collect(),
-            heard: alive.iter().filter(|&&no| no != life.me()).map(|&no| (no, heard_at(no))).collect(),
+            heard: alive.iter().filter(|&&no| no != incarnation.me()).map(|&no| (no, heard_at(no))).collect(),
             down_since: contact.away_since().clone(),
             fresh: contact.fresh(now).collect(),
             leaving: stopping().filter(|_| !map.is_on_disk()).collect(),
@@ -369,7 +375,7 @@ impl Leading {
                 .map(|(&no, _)| no)
                 .collect(),
             hindered: self.network.hindered.clone(),
-            isolated: contact.is_isolated(life),
+            isolated: contact.is_isolated(incarnation),
             voters_silent: self.voters_at > now.mono,
         }
     }

@@ -41,9 +41,9 @@ pub struct Sender {
     pub shards: u16,
     /// The node.
     pub id: NodeId,
-    /// The number of its life.
+    /// The number of its incarnation.
     pub boot: u64,
-    /// The number of that life in the map; 0 before it is admitted.
+    /// The number of that incarnation in the map; 0 before it is admitted.
     pub no: NodeNo,
     /// The address for answers.
     pub peer: SocketAddr,
@@ -55,7 +55,7 @@ pub struct Sender {
 /// may be old: it can wait in a paused process, and be read when another machine has the sender's address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 pub struct Ticket {
-    /// The life that issued it.
+    /// The incarnation that issued it.
     pub boot: u64,
     /// The time on its monotonic clock, in milliseconds.
     pub at: u64,
@@ -85,11 +85,11 @@ pub enum Body {
     Hello(FoundingHello),
     /// The sender wants to be admitted. Includes the ticket, if it has received one.
     Join { candidate: Candidate, ticket: Option<Ticket> },
-    /// Ask again with this ticket. Addressed to the life `boot`, which asked.
+    /// Ask again with this ticket. Addressed to the incarnation `boot`, which asked.
     JoinAgain { boot: u64, ticket: Ticket },
-    /// The life `boot` is not admitted, for this reason. Asking again does not help.
+    /// The incarnation `boot` is not admitted, for this reason. Asking again does not help.
     Refused { boot: u64, why: String },
-    /// The life `boot` is not admitted while another process with its id is alive at this address.
+    /// The incarnation `boot` is not admitted while another process with its id is alive at this address.
     Taken { boot: u64, at: SocketAddr },
     /// Send me your map.
     MapWanted,
@@ -127,7 +127,7 @@ pub enum Body {
     HandOver(HandOverOrder),
     /// The answer of a core that has such a primary.
     HandedOver(HandOverReport),
-    /// From the leader to the life `boot`, which is stopping: the others need it no more.
+    /// From the leader to the incarnation `boot`, which is stopping: the others need it no more.
     Relieved { boot: u64 },
     /// The answer of a node in memory, once its clients have no request under way.
     Answered,

@@ -17,7 +17,7 @@
 //!
 //! | file | decides |
 //! |---|---|
-//! | `life` | this life's identity and newest map, which all the others read |
+//! | `incarnation` | this incarnation's identity and newest map, which all the others read |
 //! | `joining`, `admission` | how this node gets into its cluster; how it answers others that want to |
 //! | `old_members` | whether a node without seeds founds a cluster, or returns to one that it has forgotten |
 //! | `switching` | when the switch to the replicated log goes on, and when it is cancelled |
@@ -27,7 +27,7 @@
 //! | `abstention` | when a restarted voter casts no vote |
 //! | `forks` | how maps that old directories have let part become one again |
 //! | `calls` | whose drivers may send bytes to each other |
-//! | `survey` | whom this node asks for their health, and whom it answers |
+//! | `health_poll` | whom this node asks for their health, and whom it answers |
 //! | `busy` | whose heartbeat is missing, or names a core |
 //! | `contact` | who is alive, and whether this node is cut off |
 //! | `probes` | how long each member is waited for; whether the link to it is broken |
@@ -40,7 +40,8 @@
 //! | `stopping` | when a stopping node may end |
 //! | `events`, [`watch`] | what the driver is told |
 //!
-//! A life that the map has given up cannot return: the driver gets [`ClusterEvent::Expelled`], and starts another life.
+//! An incarnation that the map has given up cannot return: the driver gets [`ClusterEvent::Expelled`], and starts
+//! another incarnation.
 
 mod abstention;
 mod admission;
@@ -54,10 +55,11 @@ mod failover;
 mod forks;
 mod generations;
 mod hand_over;
+mod health_poll;
+mod incarnation;
 mod joiners;
 mod joining;
 mod leading;
-mod life;
 mod losses;
 mod maps;
 pub mod message;
@@ -69,7 +71,6 @@ mod sequence_choice;
 mod settings;
 mod status;
 mod stopping;
-mod survey;
 mod switching;
 mod takeover;
 #[cfg(test)]
@@ -106,10 +107,12 @@ pub use events::{ClusterEvent, ControlOutput, Disk};
 use failover::{DoubtSender, FailoverJudge};
 use forks::MapForks;
 use generations::GenerationReports;
+pub use health_poll::ANSWER_MS as HEALTH_POLL_MS;
+use health_poll::{HealthPollAnswers, HealthPolls};
+use incarnation::{OwnIncarnation, SILENT_MS};
 use joining::{JoinRound, Joining};
 pub use leading::STILL_MS;
 use leading::{Leading, PlannedProposal};
-use life::{OwnLife, SILENT_MS};
 use maps::MapSender;
 use message::{Body, Envelope, NodePace, Sender, SwitchReport};
 use old_members::{CallerProof, ClusterCall};
@@ -120,15 +123,13 @@ pub use proposals::{ProposalError, ProposalResult};
 pub use settings::{ControlSettings, NewCluster, Remembered, Start, boot_after};
 use status::{MemberStatus, StatusReporter};
 use stopping::Departure;
-pub use survey::ANSWER_MS as SURVEY_MS;
-use survey::{SurveyAnswers, Surveys};
 use switching::Switching;
 pub use switching::{CoreReady, SwitchEnd, SwitchFailure};
 use takeover::TakeoverStep;
 use versions::PeerVersions;
 
 pub struct Control {
-    life: OwnLife,
+    incarnation: OwnIncarnation,
     joining: Joining,
     admission: Admission,
     versions: PeerVersions,
@@ -147,8 +148,8 @@ pub struct Control {
     failover: FailoverJudge,
     generation_reports: GenerationReports,
     departure: Departure,
-    surveys: Surveys,
-    survey_answers: SurveyAnswers,
+    health_polls: HealthPolls,
+    health_poll_answers: HealthPollAnswers,
     warnings: ClusterWarnings,
     planted: Planted,
 }
@@ -157,7 +158,7 @@ impl std::fmt::Debug for Control {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Control")
             .field("me", &self.me())
-            .field("epoch", &self.life.epoch())
+            .field("epoch", &self.incarnation.epoch())
             .field("alive", self.alive())
             .finish_non_exhaustive()
     }
@@ -165,7 +166,7 @@ impl std::fmt::Debug for Control {
 
 /// Settings, and what the driver may look at.
 impl Control {
-    /// The control plane of one life. `seed` is for its random pauses and phases, and must differ between
+    /// The control plane of one incarnation. `seed` is for its random pauses and phases, and must differ between
     /// processes.
     pub fn new(mut settings: ControlSettings, mut remembered: Remembered, seed: u64) -> Control {
         let known = settings.resume(&mut remembered);
@@ -175,14 +176,14 @@ impl Control {
             (None, Start::FoundOrReturn(_) | Start::Join(_) | Start::Agree { .. }) => 0,
         };
         let abstention = Abstention::new(remembered.last_boot(settings.about.id));
-        let life = OwnLife::new(settings.about, settings.shards, cluster, remembered.map, seed);
+        let incarnation = OwnIncarnation::new(settings.about, settings.shards, cluster, remembered.map, seed);
         Control {
-            joining: Joining::new(settings.start, life.about(), known.is_some()),
+            joining: Joining::new(settings.start, incarnation.about(), known.is_some()),
             admission: Admission::default(),
             versions: PeerVersions::default(),
             switching: Switching::default(),
             maps: MapSender::default(),
-            proposals: Proposals::new(&life, remembered.voter),
+            proposals: Proposals::new(&incarnation, remembered.voter),
             abstention,
             forks: MapForks::default(),
             contact: Contact::new(settings.membership),
@@ -195,11 +196,11 @@ impl Control {
             failover: FailoverJudge::default(),
             generation_reports: GenerationReports::default(),
             departure: Departure::default(),
-            surveys: Surveys::default(),
-            survey_answers: SurveyAnswers::default(),
+            health_polls: HealthPolls::default(),
+            health_poll_answers: HealthPollAnswers::default(),
             warnings: ClusterWarnings::default(),
             planted: Planted::default(),
-            life,
+            incarnation,
         }
     }
 
@@ -239,12 +240,12 @@ impl Control {
         self.leading.plant(planted);
         self.proposals.plant(planted);
         self.abstention.plant(planted);
-        self.surveys.plant(planted);
+        self.health_polls.plant(planted);
         self.forks.plant(planted);
         self.planted = planted;
     }
 
-    /// For tests: a cluster that this node founds begins at this epoch, and with this number for its next life.
+    /// For tests: a cluster that this node founds begins at this epoch, and with this number for its next incarnation.
     #[doc(hidden)]
     pub fn found_aged(&mut self, epoch: u64, next_no: u16) {
         self.versions.age = Some((epoch, next_no));
@@ -273,17 +274,17 @@ impl Control {
 
     /// The newest map that this node knows, even if not all cores have adopted it.
     pub fn map(&self) -> Option<&Arc<Map>> {
-        self.life.map()
+        self.incarnation.map()
     }
 
-    /// The number of this life; 0 before it is admitted.
+    /// The number of this incarnation; 0 before it is admitted.
     pub fn me(&self) -> NodeNo {
-        self.life.me()
+        self.incarnation.me()
     }
 
     /// This node's entry for the map.
     pub fn about(&self) -> &Candidate {
-        self.life.about()
+        self.incarnation.about()
     }
 
     /// The other nodes, as the membership sees them.
@@ -296,7 +297,7 @@ impl Control {
         self.contact.membership()
     }
 
-    /// The reachable lives.
+    /// The reachable incarnations.
     pub fn alive(&self) -> &BTreeSet<NodeNo> {
         self.contact.alive()
     }
@@ -314,7 +315,7 @@ impl Control {
 
     /// The node that plans, as far as this node can see.
     pub fn leader(&self) -> Option<NodeNo> {
-        self.leading.leader(&self.life, self.alive())
+        self.leading.leader(&self.incarnation, self.alive())
     }
 
     /// The members that have no room for further shards. Only the leader is told; on other nodes there are none.
@@ -323,16 +324,16 @@ impl Control {
         self.leading.full_members().filter(|_| is_told).collect()
     }
 
-    /// The addresses that a node asks before it is a member: the seeds, and nodes known from a former life or from
-    /// others.
+    /// The addresses that a node asks before it is a member: the seeds, and nodes known from a former incarnation or
+    /// from others.
     pub fn asked(&self) -> Vec<SocketAddr> {
-        self.joining.addresses(&self.life)
+        self.joining.addresses(&self.incarnation)
     }
 
     /// What a node that is not a member waits for, as text. `None` if there is no more to say than that nobody
     /// answers.
     pub fn waits_for(&self, now: Now) -> Option<String> {
-        self.joining.waits_for(now, &self.life)
+        self.joining.waits_for(now, &self.incarnation)
     }
 
     /// The addresses of the seeds.
@@ -348,7 +349,7 @@ impl Control {
 
     /// Whether this node knows a cluster that has no other active member.
     pub fn is_alone(&self) -> bool {
-        self.life.is_alone()
+        self.incarnation.is_alone()
     }
 
     /// Whether this node's clock is wrong, and its largest difference in milliseconds from another node's clock.
@@ -360,7 +361,7 @@ impl Control {
     /// Whether this node must assume that it is cut off: it does not see a majority of the voters. The number of
     /// other nodes that it sees does not matter, because most nodes in the map may have been redeployed.
     pub fn is_isolated(&self) -> bool {
-        self.contact.is_isolated(&self.life)
+        self.contact.is_isolated(&self.incarnation)
     }
 
     /// Whether this node was cut off or stood still, and has not heard from a majority of the voters since.
@@ -372,7 +373,7 @@ impl Control {
     /// notice a death, so nodes with a broken link (`is_lost`) do not count either.
     pub fn needing(&self, is_lost: impl Fn(NodeNo) -> bool) -> usize {
         let is_there = |no| self.alive().contains(&no) && !is_lost(no);
-        self.life.map_as_member().map_or(0, |map| map.needing(self.me(), is_there))
+        self.incarnation.map_as_member().map_or(0, |map| map.needing(self.me(), is_there))
     }
 
     /// How the last switch to the replicated log has ended that this node began.
@@ -383,7 +384,7 @@ impl Control {
     /// Checks the invariants.
     pub fn invariants(&self) {
         self.joining.invariants();
-        self.life.invariants();
+        self.incarnation.invariants();
         self.proposals.invariants();
     }
 }
@@ -393,7 +394,7 @@ impl Control {
     /// Handles a datagram.
     pub fn on_datagram(&mut self, now: Now, from: SocketAddr, bytes: &[u8], out: &mut ControlOutput) {
         if let Some(ping) = LinkPing::decode(bytes) {
-            return self.probes.on_ping(now, &self.life, ping, out);
+            return self.probes.on_ping(now, &self.incarnation, ping, out);
         }
         let Some(notice) = BusyNotice::decode(bytes) else {
             if self.joining.heeds_calls()
@@ -401,17 +402,17 @@ impl Control {
             {
                 // Gossip goes only to members and former members, never to a mere seed.
                 let call = ClusterCall { from, proof: CallerProof::KnowsAddress };
-                self.joining.on_call(now, &self.life, cluster, call, out);
+                self.joining.on_call(now, &self.incarnation, cluster, call, out);
             }
             return self.gossip(now, out, |membership, swim| membership.on_datagram(now, from, bytes, swim));
         };
-        let sender = notice.life;
+        let sender = notice.incarnation;
         let from = SocketAddr::new(from.ip().to_canonical(), from.port());
         self.on_contact(now, from, notice.cluster, (sender, notice.boot), out);
         if notice.has_busy_core() {
             self.leading.hand_over.on_busy(now.mono, sender);
         }
-        if let Some(id) = self.busy.on_notice(now.mono, &self.life, notice, out) {
+        if let Some(id) = self.busy.on_notice(now.mono, &self.incarnation, notice, out) {
             self.leading.on_heard(now, sender);
             self.probes.on_busy(sender);
             self.contact.gossip(|membership, _| membership.on_busy(now, id));
@@ -419,7 +420,7 @@ impl Control {
     }
 
     /// Call this when the node that listens at `from` dials this one, whether or not its link is accepted. It names its
-    /// cluster, and the number and the boot of its life.
+    /// cluster, and the number and the boot of its incarnation.
     pub fn on_contact(
         &mut self,
         now: Now,
@@ -429,7 +430,7 @@ impl Control {
         out: &mut ControlOutput,
     ) {
         let proof = if no != NodeNo(0) && boot < self.about().boot { CallerProof::IsOlder } else { CallerProof::None };
-        self.joining.on_call(now, &self.life, cluster, ClusterCall { from, proof }, out);
+        self.joining.on_call(now, &self.incarnation, cluster, ClusterCall { from, proof }, out);
     }
 
     /// Handles a control message from this node, or from another one with the same program.
@@ -442,39 +443,44 @@ impl Control {
     pub fn on_peer_message(&mut self, now: Now, highest: u16, bytes: &[u8], out: &mut ControlOutput) {
         let Ok(Envelope { sender, body }) = Envelope::decode(bytes) else { return };
         self.on_contact(now, sender.peer, sender.cluster, (sender.no, sender.boot), out);
-        if let Err(why) = self.life.fits(&sender) {
+        if let Err(why) = self.incarnation.fits(&sender) {
             // Unknown nodes get the reason. If a peer refuses us, that is handled below.
-            if admission::asks_to_join(&self.life, &sender, &body) {
-                return self.life.send(sender.peer, Body::Refused { boot: sender.boot, why }, out);
+            if admission::asks_to_join(&self.incarnation, &sender, &body) {
+                return self.incarnation.send(sender.peer, Body::Refused { boot: sender.boot, why }, out);
             }
             if !matches!(body, Body::Refused { .. }) {
                 return;
             }
         }
-        if !self.life.is_member() && versions::shows_older_cluster(&self.life, &sender, highest, &body) {
-            return self.joining.on_refused(&self.life, self.life.about().boot, OLDER_CLUSTER.to_owned(), out);
+        if !self.incarnation.is_member() && versions::shows_older_cluster(&self.incarnation, &sender, highest, &body) {
+            return self.joining.on_refused(
+                &self.incarnation,
+                self.incarnation.about().boot,
+                OLDER_CLUSTER.to_owned(),
+                out,
+            );
         }
-        if let Err(why) = versions::check_program(&self.life, highest) {
+        if let Err(why) = versions::check_program(&self.incarnation, highest) {
             return match body {
                 Body::Refused { .. } => {}
                 _ if sender.no == NodeNo(0) => {
-                    self.life.send(sender.peer, Body::Refused { boot: sender.boot, why }, out)
+                    self.incarnation.send(sender.peer, Body::Refused { boot: sender.boot, why }, out)
                 }
                 _ if highest < OLDEST_VERSION => {}
-                // Its life ended before the upgrade. Once it knows that, it asks to join, and gets the reason.
-                _ => self.maps.send_farewell(now, &self.life, sender.peer, out),
+                // Its incarnation ended before the upgrade. Once it knows that, it asks to join, and gets the reason.
+                _ => self.maps.send_farewell(now, &self.incarnation, sender.peer, out),
             };
         }
-        let is_namesake = self.life.map().is_some_and(|map| map.is_namesake(sender.no, sender.id, sender.boot));
+        let is_namesake = self.incarnation.map().is_some_and(|map| map.is_namesake(sender.no, sender.id, sender.boot));
         if is_namesake && !matches!(body, Body::Map(_) | Body::MapWanted) {
             // One of the two has a map from long ago.
-            return self.maps.on_heard(now, &self.life, &sender, out);
+            return self.maps.on_heard(now, &self.incarnation, &sender, out);
         }
-        self.versions.on_heard(now, &self.life, &sender, highest);
+        self.versions.on_heard(now, &self.incarnation, &sender, highest);
         if let Body::Hello(hello) = &body {
-            return match admission::invites(&self.life) {
-                true => self.life.send_ticket(now, sender.peer, sender.boot, out),
-                false => self.joining.on_hello(now, &mut self.life, &sender, hello, out),
+            return match admission::invites(&self.incarnation) {
+                true => self.incarnation.send_ticket(now, sender.peer, sender.boot, out),
+                false => self.joining.on_hello(now, &mut self.incarnation, &sender, hello, out),
             };
         }
         if sender.no != NodeNo(0) {
@@ -482,7 +488,7 @@ impl Control {
             self.leading.on_heard(now, sender.no);
         }
         let answers = matches!(body, Body::JoinAgain { .. } | Body::Refused { .. } | Body::Taken { .. });
-        if self.life.cluster() == 0 && !answers {
+        if self.incarnation.cluster() == 0 && !answers {
             // The node belongs to the cluster of the node that answers it, not to that of any node that still
             // knows its address.
             return;
@@ -491,52 +497,55 @@ impl Control {
             Body::Register { from, mut message, .. } if !proposals::asks_voter(&message) => {
                 // A voter may have missed the upgrade from an older version. A node that is no member cannot know that
                 // there was one.
-                if let (RegisterMessage::Promise { accepted, .. }, true) = (&mut message, self.life.is_member()) {
+                if let (RegisterMessage::Promise { accepted, .. }, true) = (&mut message, self.incarnation.is_member())
+                {
                     raise_vote(accepted);
                 }
                 let work = self.proposals.on_answer(now, from, message);
                 self.follow(now, work, out);
             }
             Body::Register { message: RegisterMessage::Accept { value, .. }, .. } if is_older_map(&value) => {}
-            Body::Register { .. } if proposals::missed_takeover(&self.life, &sender) => {}
+            Body::Register { .. } if proposals::missed_takeover(&self.incarnation, &sender) => {}
             Body::Register { to, from, message } => {
                 // A node that is not a member proposes its own admission.
                 if sender.no == NodeNo(0)
-                    && let Some(at) = admission::duplicate_address(&self.life, self.alive(), sender.id, sender.peer)
+                    && let Some(at) =
+                        admission::duplicate_address(&self.incarnation, self.alive(), sender.id, sender.peer)
                 {
-                    return self.life.send(sender.peer, Body::Taken { boot: sender.boot, at }, out);
+                    return self.incarnation.send(sender.peer, Body::Taken { boot: sender.boot, at }, out);
                 }
-                let founds = self.joining.new_cluster(&self.life).is_some();
-                let lacks_map = sender.epoch > self.life.epoch() && !self.forks.has_rival();
-                let abstains = self.abstention.abstains(now, &self.life, self.joining.rounds(), lacks_map);
+                let founds = self.joining.new_cluster(&self.incarnation).is_some();
+                let lacks_map = sender.epoch > self.incarnation.epoch() && !self.forks.has_rival();
+                let abstains = self.abstention.abstains(now, &self.incarnation, self.joining.rounds(), lacks_map);
                 match message {
-                    _ if !proposals::has_vote(&self.life, founds, to, sender.peer) || abstains => {}
-                    RegisterMessage::Accept { ballot, value } if self.forks.forbids(&self.life, &value) => {
-                        self.proposals.refuse(&self.life, (to, from), sender.peer, ballot, out);
-                        self.maps.send(now, &self.life, sender.peer, out);
+                    _ if !proposals::has_vote(&self.incarnation, founds, to, sender.peer) || abstains => {}
+                    RegisterMessage::Accept { ballot, value } if self.forks.forbids(&self.incarnation, &value) => {
+                        self.proposals.refuse(&self.incarnation, (to, from), sender.peer, ballot, out);
+                        self.maps.send(now, &self.incarnation, sender.peer, out);
                     }
-                    message => self.proposals.vote(&self.life, (to, from), sender.peer, message, out),
+                    message => self.proposals.vote(&self.incarnation, (to, from), sender.peer, message, out),
                 }
             }
             Body::Gossip(bytes) => self.gossip(now, out, |membership, swim| membership.on_control(now, &bytes, swim)),
             Body::Join { candidate, ticket } => {
                 let joiner = (candidate.peer, candidate.id, candidate.boot);
-                let answer = self.admission.on_join(now, &self.life, self.contact.alive(), candidate, highest, ticket);
+                let answer =
+                    self.admission.on_join(now, &self.incarnation, self.contact.alive(), candidate, highest, ticket);
                 self.answer_joiner(now, joiner, answer, out);
             }
             Body::JoinAgain { boot, ticket } => {
                 // An older program would also admit this node to a cluster whose map it cannot read. So the map comes
                 // first: the end of this function asks for it.
                 let ticket = (highest >= HIGHEST_VERSION || self.joining.has_read_map()).then_some(ticket);
-                self.joining.on_ticket(now, &mut self.life, &sender, boot, ticket, out);
+                self.joining.on_ticket(now, &mut self.incarnation, &sender, boot, ticket, out);
             }
-            Body::Refused { boot, why } => return self.joining.on_refused(&self.life, boot, why, out),
-            Body::Taken { boot, at } => return self.joining.on_taken(now, &self.life, boot, at, out),
+            Body::Refused { boot, why } => return self.joining.on_refused(&self.incarnation, boot, why, out),
+            Body::Taken { boot, at } => return self.joining.on_taken(now, &self.incarnation, boot, at, out),
             Body::Hello(_) => {}
-            Body::MapWanted => self.maps.send(now, &self.life, sender.peer, out),
+            Body::MapWanted => self.maps.send(now, &self.incarnation, sender.peer, out),
             Body::Map(bytes) => {
                 if let Ok(map) = Map::decode(&bytes)
-                    && map.cluster == self.life.cluster()
+                    && map.cluster == self.incarnation.cluster()
                     && !map.is_farewell(highest, sender.id, sender.boot)
                 {
                     self.learn(now, map, out);
@@ -544,45 +553,53 @@ impl Control {
             }
             Body::Status { adopted, filled, quarantined, leaving, is_full } => {
                 let status = MemberStatus { adopted, filled, quarantined, leaving, is_full };
-                self.leading.on_status(now, &self.life, sender.no, status);
+                self.leading.on_status(now, &self.incarnation, sender.no, status);
             }
-            Body::ClockAsked { sent } => self.life.send(sender.peer, Body::ClockTold { sent, wall: now.wall }, out),
+            Body::ClockAsked { sent } => {
+                self.incarnation.send(sender.peer, Body::ClockTold { sent, wall: now.wall }, out)
+            }
             Body::ClockTold { sent, wall } => self.on_clock(now, &sender, sent, wall, out),
-            Body::Switch(report) => self.switching.on_report(now, &self.life, &sender, report),
-            Body::Doubts { doubts, is_unfit } => self.failover.on_doubts(now, &self.life, sender.no, &doubts, is_unfit),
-            Body::HandOver(order) => out.hand_over = self.life.address_of(sender.no).map(|_| (sender.no, order)),
+            Body::Switch(report) => self.switching.on_report(now, &self.incarnation, &sender, report),
+            Body::Doubts { doubts, is_unfit } => {
+                self.failover.on_doubts(now, &self.incarnation, sender.no, &doubts, is_unfit)
+            }
+            Body::HandOver(order) => out.hand_over = self.incarnation.address_of(sender.no).map(|_| (sender.no, order)),
             Body::HandedOver(report) => {
-                self.life.map().inspect(|map| self.leading.hand_over.on_report(now.mono, map, sender.no, &report));
+                self.incarnation
+                    .map()
+                    .inspect(|map| self.leading.hand_over.on_report(now.mono, map, sender.no, &report));
                 self.hand_over(now, out);
             }
             Body::GenerationReport(report) => {
                 if let Some(step) =
-                    self.generation_reports.on_report((now.mono, &self.life), (sender.no, *report), self.planted)
+                    self.generation_reports.on_report((now.mono, &self.incarnation), (sender.no, *report), self.planted)
                 {
                     self.ask(now, step, ProposalWaiter::Generation, out);
                 }
             }
-            Body::Relieved { boot } => self.departure.on_relieved(&self.life, (sender.peer, boot), out),
+            Body::Relieved { boot } => self.departure.on_relieved(&self.incarnation, (sender.peer, boot), out),
             Body::Answered => self.leading.on_answered(now, sender.no),
-            Body::Syncing => self.leading.on_syncing(now, &self.life, sender.no),
-            Body::Call(bytes) => calls::on_call(&self.life, &sender, bytes, out),
-            Body::HealthAsked { round } => self.survey_answers.on_asked(&self.life, &sender, round, out),
-            Body::HealthTold { round, report } => self.surveys.on_report(&self.life, &sender, round, &report, out),
+            Body::Syncing => self.leading.on_syncing(now, &self.incarnation, sender.no),
+            Body::Call(bytes) => calls::on_call(&self.incarnation, &sender, bytes, out),
+            Body::HealthAsked { round } => self.health_poll_answers.on_asked(&self.incarnation, &sender, round, out),
+            Body::HealthTold { round, report } => {
+                self.health_polls.on_report(&self.incarnation, &sender, round, &report, out)
+            }
             Body::Probe { sent, sightings } => self.on_probe(now, (&sender, sent, sightings), out),
-            Body::Echo { sent, pace } => self.probes.on_echo(now, &self.life, &sender, sent, pace),
-            Body::LossyLinks(ends) => self.probes.on_lossy_links(now, &self.life, &sender, ends),
+            Body::Echo { sent, pace } => self.probes.on_echo(now, &self.incarnation, &sender, sent, pace),
+            Body::LossyLinks(ends) => self.probes.on_lossy_links(now, &self.incarnation, &sender, ends),
         }
-        self.maps.on_heard(now, &self.life, &sender, out);
+        self.maps.on_heard(now, &self.incarnation, &sender, out);
     }
 
     /// Sends bytes to a member, which may be this one: see [`ControlOutput::calls`]. They may be lost.
     pub fn call(&self, to: NodeNo, bytes: Vec<u8>, out: &mut ControlOutput) {
-        calls::send(&self.life, to, bytes, out);
+        calls::send(&self.incarnation, to, bytes, out);
     }
 
-    /// Asks these members for their health. Returns the round whose result comes in [`ControlOutput::surveys`].
-    pub fn survey(&mut self, members: &BTreeSet<NodeNo>) -> u64 {
-        self.surveys.begin(&self.life, members)
+    /// Asks these members for their health. Returns the round whose result comes in [`ControlOutput::health_polls`].
+    pub fn health_poll(&mut self, members: &BTreeSet<NodeNo>) -> u64 {
+        self.health_polls.begin(&self.incarnation, members)
     }
 
     /// Call this once for each [`ControlOutput::wants_health`], with what the cores report.
@@ -590,7 +607,7 @@ impl Control {
         report.add_fault(NodeFault::WrongClock, self.clock().0);
         report.add_fault(NodeFault::CutOff, self.is_isolated() || self.was_cut_off());
         report.add_fault(NodeFault::Stopping, self.departure.leaving().is_some());
-        self.survey_answers.on_report(&self.life, &report, out);
+        self.health_poll_answers.on_report(&self.incarnation, &report, out);
     }
 
     /// Requests a change of the map for an operator. The result comes in [`ControlOutput::proposed`].
@@ -601,7 +618,7 @@ impl Control {
     /// Raises the cluster version to this program's highest, if all members speak it. The result comes in
     /// [`ControlOutput::proposed`].
     pub fn upgrade(&mut self, now: Now, token: u64, out: &mut ControlOutput) {
-        self.versions.begin_upgrade(now, &self.life, token, out);
+        self.versions.begin_upgrade(now, &self.incarnation, token, out);
     }
 
     /// Lets the cluster go on without a majority of its voters, on an operator's word that it has ended
@@ -618,36 +635,36 @@ impl Control {
 
     /// Call this when a core has all data of a shard that it needs at that shard epoch.
     pub fn on_filled(&mut self, now: Now, shard: u16, epoch: u64) {
-        if let Some(map) = self.life.map_as_member() {
+        if let Some(map) = self.incarnation.map_as_member() {
             self.status.on_filled(now, map, shard, epoch);
         }
     }
 
     /// Call this when a core has done its part of a stage of the switch to the replicated log.
     pub fn on_core_ready(&mut self, now: Now, ready: CoreReady) {
-        self.switching.on_core_ready(now, &self.life, ready);
+        self.switching.on_core_ready(now, &self.incarnation, ready);
     }
 
     /// Call this when a core doubts the primary of a shard. Doubts leave together at a deadline that is due now.
     pub fn on_doubt(&mut self, now: Now, doubt: PrimaryDoubt, _out: &mut ControlOutput) {
-        self.doubts.on_doubt(now, &self.life, doubt);
+        self.doubts.on_doubt(now, &self.incarnation, doubt);
     }
 
     /// Call this when a core reports on a hand-over of that leader.
     pub fn on_handed_over(&self, leader: NodeNo, report: HandOverReport, out: &mut ControlOutput) {
-        if let Some(peer) = self.life.address_of(leader) {
-            self.life.send(peer, Body::HandedOver(report), out);
+        if let Some(peer) = self.incarnation.address_of(leader) {
+            self.incarnation.send(peer, Body::HandedOver(report), out);
         }
     }
 
     /// Call this when a core reports on a generation that is ending.
     pub fn on_generation_report(&self, report: GenerationReport, out: &mut ControlOutput) {
-        generations::send_report(&self.life, report, out);
+        generations::send_report(&self.incarnation, report, out);
     }
 
     /// Call this a few times a second while a replica that is complete in the map is in a full sync of its log.
     pub fn on_syncing(&mut self, now: Now) {
-        if self.life.map_as_member().is_some_and(|map| map.has_log()) {
+        if self.incarnation.map_as_member().is_some_and(|map| map.has_log()) {
             self.status.on_syncing(now);
         }
     }
@@ -661,8 +678,8 @@ impl Control {
 
     /// Gossip must not take a member for dead that answers others. On a long link its own detour comes too late.
     fn on_probe(&mut self, now: Now, probe: (&Sender, u64, Vec<Sighting>), out: &mut ControlOutput) {
-        for no in self.probes.on_probe(now, &self.life, probe, out) {
-            if let Some(id) = self.life.map().and_then(|map| map.member(no)).map(|member| member.about.id) {
+        for no in self.probes.on_probe(now, &self.incarnation, probe, out) {
+            if let Some(id) = self.incarnation.map().and_then(|map| map.member(no)).map(|member| member.about.id) {
                 self.contact.gossip(|membership, _| membership.on_busy(now, id));
             }
         }
@@ -680,32 +697,32 @@ impl Control {
 
     /// Call this when a core has met a peer with a newer map: a live node must have it.
     pub fn on_wanted(&mut self, epoch: u64, out: &mut ControlOutput) {
-        maps::ask_members(&self.life, self.alive(), epoch, out);
+        maps::ask_members(&self.incarnation, self.alive(), epoch, out);
     }
 
     /// Contacts seeds that are not members, if this node is one. They may belong to another cluster by mistake,
     /// which the links then detect.
     pub fn ask_strangers(&self, out: &mut ControlOutput) {
-        maps::ask_strangers(&self.life, self.joining.seeds(), out);
+        maps::ask_strangers(&self.incarnation, self.joining.seeds(), out);
     }
 
     /// Begins to stop this node. It takes part until [`ClusterEvent::Released`]: then its data is on other nodes,
     /// and the driver may end it. `returns`: the node will run again with the same directory.
     pub fn stop(&mut self, now: Now, returns: bool, out: &mut ControlOutput) {
-        if self.departure.begin(now.mono, &self.life, returns, self.joining.expects_others(), out) {
+        if self.departure.begin(now.mono, &self.incarnation, returns, self.joining.expects_others(), out) {
             self.status.report_now(now);
         }
     }
 
     /// Call this after [`ControlOutput::ends_clients`], when no request of a client is under way.
     pub fn on_answered(&mut self, out: &mut ControlOutput) {
-        self.departure.on_answered(&self.life, out);
+        self.departure.on_answered(&self.incarnation, out);
     }
 
     /// Tells the others that this node leaves.
     pub fn leave(&mut self, now: Now, out: &mut ControlOutput) {
         self.contact.gossip(|membership, swim| membership.leave(now, swim));
-        self.contact.send_gossip(&self.life, out);
+        self.contact.send_gossip(&self.incarnation, out);
     }
 
     /// When to call [`Control::on_deadline`].
@@ -722,7 +739,7 @@ impl Control {
             self.leading.hand_over.next_deadline(),
             self.doubts.next_deadline(),
             self.failover.next_deadline(),
-            self.surveys.next_deadline(),
+            self.health_polls.next_deadline(),
             self.forks.next_deadline(),
             self.busy.next_deadline(),
             self.probes.next_deadline(),
@@ -737,29 +754,29 @@ impl Control {
         if self.contact.next_deadline().is_some_and(|at| at <= now.mono) {
             self.gossip(now, out, |membership, swim| membership.on_deadline(now, swim));
         }
-        if let Some(round) = self.joining.on_deadline(now, &mut self.life, out) {
+        if let Some(round) = self.joining.on_deadline(now, &mut self.incarnation, out) {
             self.join(now, round, out);
         }
-        self.joining.give_up_if_due(now, &self.life, out);
-        if let Some(reunion) = self.forks.on_deadline(now, &self.life, out) {
+        self.joining.give_up_if_due(now, &self.incarnation, out);
+        if let Some(reunion) = self.forks.on_deadline(now, &self.incarnation, out) {
             self.ask(now, reunion, ProposalWaiter::Fork, out);
         }
-        if let Some((token, upgrade)) = self.versions.on_deadline(now, &self.life, out) {
+        if let Some((token, upgrade)) = self.versions.on_deadline(now, &self.incarnation, out) {
             self.ask(now, upgrade, ProposalWaiter::Operator(token), out);
         }
         let quarantined = self.clock_rounds.clocks().is_quarantined();
         if let Some(status) = self.status.on_deadline(now, quarantined, self.departure.leaving()) {
             if self.status.is_syncing(now) {
-                self.leading.report_syncing(now, &self.life, self.contact.alive(), out);
+                self.leading.report_syncing(now, &self.incarnation, self.contact.alive(), out);
             }
-            self.leading.report(now, &self.life, self.contact.alive(), status, out);
+            self.leading.report(now, &self.incarnation, self.contact.alive(), status, out);
             self.raise_databases(now, out);
             self.choose_sequence(now, out);
         }
-        if self.clock_rounds.on_deadline(now, &self.life, self.contact.alive(), out) {
+        if self.clock_rounds.on_deadline(now, &self.incarnation, self.contact.alive(), out) {
             self.status.report_soon(now);
         }
-        if self.probes.on_deadline(now, &self.life, self.contact.alive(), out) {
+        if self.probes.on_deadline(now, &self.incarnation, self.contact.alive(), out) {
             out.has_network_news = true;
             self.leading.on_network(now, self.probes.findings());
             // Another member may lead now.
@@ -767,11 +784,11 @@ impl Control {
         }
         let is_hindered = self.network().hindered.get(&self.me()) > Some(&Hindrance::Probation);
         let is_unfit = quarantined || is_hindered || self.departure.leaving().is_some();
-        self.doubts.on_deadline(now, &self.life, self.contact.alive(), is_unfit, out);
+        self.doubts.on_deadline(now, &self.incarnation, self.contact.alive(), is_unfit, out);
         self.fail_over(now, out);
-        self.surveys.on_deadline(now, &self.life, out);
+        self.health_polls.on_deadline(now, &self.incarnation, out);
         self.busy.on_deadline(now.mono, out);
-        self.leading.ask_joiners(now, &self.life, out);
+        self.leading.ask_joiners(now, &self.incarnation, out);
         if self.switching.next_deadline().is_some_and(|at| at <= now.mono) {
             self.switch(now, out);
         }
@@ -791,18 +808,18 @@ impl Control {
         match round {
             JoinRound::Found(_) if self.proposals.is_busy() => {}
             JoinRound::Found(new) => {
-                let first = self.versions.first_map(&self.life, new);
+                let first = self.versions.first_map(&self.incarnation, new);
                 let work = self.proposals.create(now, &first);
                 self.follow(now, work, out);
             }
             JoinRound::Ask { is_overdue, proposes } => {
-                if let Some(map) = self.life.map().filter(|_| is_overdue) {
+                if let Some(map) = self.incarnation.map().filter(|_| is_overdue) {
                     self.warnings.look_for_lost_voter(map, about.id, out);
                 }
                 if proposes && !self.proposals.is_busy() {
                     self.ask(now, MapChange::Admit(about), ProposalWaiter::Nobody, out);
                 }
-                self.joining.ask_seeds(now, &mut self.life, out);
+                self.joining.ask_seeds(now, &mut self.incarnation, out);
             }
         }
     }
@@ -816,9 +833,9 @@ impl Control {
     ) {
         match answer {
             JoinAnswer::Wait => {}
-            JoinAnswer::Map => self.maps.send(now, &self.life, peer, out),
-            JoinAnswer::Reply(body) => self.life.send(peer, body, out),
-            JoinAnswer::Ticket => self.life.send_ticket(now, peer, boot, out),
+            JoinAnswer::Map => self.maps.send(now, &self.incarnation, peer, out),
+            JoinAnswer::Reply(body) => self.incarnation.send(peer, body, out),
+            JoinAnswer::Ticket => self.incarnation.send_ticket(now, peer, boot, out),
             JoinAnswer::Propose(admit) => self.ask(now, admit, ProposalWaiter::Joiner(peer, id, boot), out),
         }
     }
@@ -827,9 +844,9 @@ impl Control {
     fn switch(&mut self, now: Now, out: &mut ControlOutput) {
         let trouble = self.departure.leaving().map(|_| SwitchReport::Stopping);
         let trouble = trouble.or(self.clock().0.then_some(SwitchReport::WrongClock));
-        let step = self.switching.on_deadline(now, &self.life, self.contact.alive(), trouble, out);
-        for peer in self.switching.unheard(now, &self.life) {
-            self.maps.send(now, &self.life, peer, out);
+        let step = self.switching.on_deadline(now, &self.incarnation, self.contact.alive(), trouble, out);
+        for peer in self.switching.unheard(now, &self.incarnation) {
+            self.maps.send(now, &self.incarnation, peer, out);
         }
         if let Some(step) = step.filter(|_| !self.proposals.is_busy()) {
             self.ask(now, step, ProposalWaiter::Nobody, out);
@@ -838,8 +855,8 @@ impl Control {
 
     /// Proposes new primaries, if that is due.
     fn fail_over(&mut self, now: Now, out: &mut ControlOutput) {
-        let may_propose = || !self.proposals.excludes_failover() && !self.contact.is_isolated(&self.life);
-        let Some((change, deposed)) = self.failover.on_deadline(now, &self.life, may_propose) else { return };
+        let may_propose = || !self.proposals.excludes_failover() && !self.contact.is_isolated(&self.incarnation);
+        let Some((change, deposed)) = self.failover.on_deadline(now, &self.incarnation, may_propose) else { return };
         if self.proposals.enqueue(now, change, ProposalWaiter::Failover(deposed), out) {
             let work = self.proposals.make_way(now);
             self.follow(now, work, out);
@@ -850,13 +867,13 @@ impl Control {
     /// Proposes the change that has waited for its primaries, if they are through.
     fn hand_over(&mut self, now: Now, out: &mut ControlOutput) {
         self.leading.check_hand_over(self.contact.alive());
-        if let Some((change, waiter)) = self.leading.hand_over.advance(now.mono, &self.life, out) {
+        if let Some((change, waiter)) = self.leading.hand_over.advance(now.mono, &self.incarnation, out) {
             self.ask(now, change, waiter, out);
         }
     }
 
     fn raise_databases(&mut self, now: Now, out: &mut ControlOutput) {
-        let is_lacking = |count: &u8| self.life.map_as_member().is_some_and(|map| map.lacks_databases(*count));
+        let is_lacking = |count: &u8| self.incarnation.map_as_member().is_some_and(|map| map.lacks_databases(*count));
         if let Some(count) = self.versions.databases.filter(is_lacking).filter(|_| !self.proposals.is_busy()) {
             self.ask(now, MapChange::Databases(count), ProposalWaiter::Nobody, out);
         }
@@ -864,7 +881,7 @@ impl Control {
 
     fn choose_sequence(&mut self, now: Now, out: &mut ControlOutput) {
         let is_leader = self.leader() == Some(self.me());
-        let (Some(choice), Some(map)) = (&mut self.versions.sequence, self.life.map_as_member()) else { return };
+        let (Some(choice), Some(map)) = (&mut self.versions.sequence, self.incarnation.map_as_member()) else { return };
         let proposal = choice.on_tick(now.mono, map, self.contact.alive(), is_leader);
         if let Some(proposal) = proposal.filter(|_| !self.proposals.is_busy()) {
             self.ask(now, proposal, ProposalWaiter::Nobody, out);
@@ -877,11 +894,11 @@ impl Control {
             self.contact.on_standstill(now, self.leading.stood_still(now.mono.saturating_sub(busy_ms)));
             self.after_gossip(now, out);
         }
-        if let Some(map) = self.life.map_as_member() {
+        if let Some(map) = self.incarnation.map_as_member() {
             self.warnings.look_for_voter(map, |no| self.contact.is_missed(now, no), out);
         }
-        self.departure.on_time(now.mono, self.contact.is_isolated(&self.life), out);
-        match self.leading.plan(now, &self.life, &self.contact, self.proposals.is_busy(), out) {
+        self.departure.on_time(now.mono, self.contact.is_isolated(&self.incarnation), out);
+        match self.leading.plan(now, &self.incarnation, &self.contact, self.proposals.is_busy(), out) {
             Some(PlannedProposal::Read) => {
                 let work = self.proposals.read(now);
                 self.follow(now, work, out);
@@ -913,14 +930,14 @@ impl Control {
             match want {
                 ProposerOutput::Send { to, message } => {
                     let returning_at = |id| self.admission.returning_at(id);
-                    proposals::send_to_voter(&self.life, self.alive(), returning_at, to, message, out);
+                    proposals::send_to_voter(&self.incarnation, self.alive(), returning_at, to, message, out);
                 }
                 ProposerOutput::Learned(value) => {
                     if let Ok(map) = Map::decode(&value) {
-                        let (epoch, fresh) = (map.epoch, map.epoch > self.life.epoch());
+                        let (epoch, fresh) = (map.epoch, map.epoch > self.incarnation.epoch());
                         self.learn(now, map, out);
-                        if fresh && self.life.epoch() == epoch {
-                            maps::spread(&self.life, out);
+                        if fresh && self.incarnation.epoch() == epoch {
+                            maps::spread(&self.incarnation, out);
                         }
                     }
                 }
@@ -935,12 +952,12 @@ impl Control {
         self.leading.on_outcome(now, &waiter, &outcome);
         match waiter {
             ProposalWaiter::Joiner(peer, id, boot) => {
-                let answer = admission::after_proposal(&self.life, peer, id, boot, &outcome);
+                let answer = admission::after_proposal(&self.incarnation, peer, id, boot, &outcome);
                 self.answer_joiner(now, (peer, id, boot), answer, out);
             }
             ProposalWaiter::Operator(token) => out.proposed.push((token, proposals::result_of(&outcome))),
             ProposalWaiter::Takeover(token, until) => {
-                match takeover::decide(now, &self.life, &self.contact, &outcome, until) {
+                match takeover::decide(now, &self.incarnation, &self.contact, &outcome, until) {
                     TakeoverStep::ProbeAgain => self.ask(now, takeover::probe(), waiter, out),
                     TakeoverStep::Force(map) => {
                         let work = self.proposals.force_map(now, token, &map);
@@ -950,7 +967,7 @@ impl Control {
                 }
             }
             ProposalWaiter::Failover(deposed) => self.failover.on_outcome(now, deposed, &outcome, out),
-            ProposalWaiter::Leaver(peer) => stopping::tell_leaver(&self.life, peer, outcome, out),
+            ProposalWaiter::Leaver(peer) => stopping::tell_leaver(&self.incarnation, peer, outcome, out),
             ProposalWaiter::Reading
             | ProposalWaiter::Voters
             | ProposalWaiter::Fork
@@ -964,12 +981,12 @@ impl Control {
     /// Handles a chosen map.
     fn learn(&mut self, now: Now, map: Map, out: &mut ControlOutput) {
         let had_rival = self.forks.has_rival();
-        if !self.forks.on_chosen(now, &self.life, &map) {
+        if !self.forks.on_chosen(now, &self.incarnation, &map) {
             self.take_map(now, map, out);
-            self.forks.on_map(&self.life);
+            self.forks.on_map(&self.incarnation);
         }
-        let winner = self.forks.winner(&self.life);
-        if let Some(map) = winner.or(self.life.map()).filter(|_| had_rival || self.forks.has_rival()) {
+        let winner = self.forks.winner(&self.incarnation);
+        if let Some(map) = winner.or(self.incarnation.map()).filter(|_| had_rival || self.forks.has_rival()) {
             let work = self.proposals.follow_branch(map, winner.is_some());
             self.follow(now, work, out);
         }
@@ -977,65 +994,65 @@ impl Control {
 
     /// Handles a chosen map of this node's branch.
     fn take_map(&mut self, now: Now, map: Map, out: &mut ControlOutput) {
-        if self.life.map_as_member().is_some_and(|last| map.epoch > last.epoch && map.reuses_number_of(last)) {
-            // This life has missed so many maps that its cores would take a member for its namesake.
-            self.life.on_expelled(out);
+        if self.incarnation.map_as_member().is_some_and(|last| map.epoch > last.epoch && map.reuses_number_of(last)) {
+            // This incarnation has missed so many maps that its cores would take a member for its namesake.
+            self.incarnation.on_expelled(out);
             self.on_over(now, out);
         }
-        if !self.joining.takes(&mut self.life, &map, out) {
+        if !self.joining.takes(&mut self.incarnation, &map, out) {
             return;
         }
-        let (was_member, map) = (self.life.is_member(), Arc::new(map));
-        let last = self.life.on_map(map.clone());
-        self.proposals.on_map(&map, self.life.seat());
-        self.abstention.on_map(now, &self.life);
+        let (was_member, map) = (self.incarnation.is_member(), Arc::new(map));
+        let last = self.incarnation.on_map(map.clone());
+        self.proposals.on_map(&map, self.incarnation.seat());
+        self.abstention.on_map(now, &self.incarnation);
         events::tell_map(last.as_deref(), &map, was_member, out);
         // A node that was released keeps its last map until it ends: its links still carry this map. And no map touches
         // data on disk before it names the node.
         let is_stranger = !was_member && self.about().storage.lasts();
-        if self.life.is_member() || self.departure.leaving().is_none() && !is_stranger {
+        if self.incarnation.is_member() || self.departure.leaving().is_none() && !is_stranger {
             out.adopt = Some((map.clone(), self.me()));
         }
         if self.contact.asks_voters() {
             self.clock_rounds.ask_now(now);
         }
-        match (was_member, self.life.is_member()) {
+        match (was_member, self.incarnation.is_member()) {
             (false, true) => self.on_admitted(now, out),
             (true, false) => self.on_over(now, out),
-            // Links, counters and reports of this life know the others by their former numbers.
+            // Links, counters and reports of this incarnation know the others by their former numbers.
             (true, true) if last.is_some_and(|last| map.renumbers(&last)) => {
-                self.life.on_expelled(out);
+                self.incarnation.on_expelled(out);
                 self.on_over(now, out);
             }
             _ => {}
         }
-        self.joining.settle(&self.life, out);
+        self.joining.settle(&self.incarnation, out);
         self.admission.on_map(&map);
         self.leading.on_map(&map);
         self.status.on_map(&map);
-        self.busy.on_map(now.mono, &self.life);
-        self.probes.on_map(now, &self.life);
-        self.switching.on_map(now, &map, self.life.me());
+        self.busy.on_map(now.mono, &self.incarnation);
+        self.probes.on_map(now, &self.incarnation);
+        self.switching.on_map(now, &map, self.incarnation.me());
         self.gossip(now, out, |membership, swim| membership.on_map(now, map.present().map(|m| m.about.id), swim));
         if self.membership().is_some() {
             self.warnings.tell_risk(&map, self.contact.alive(), out);
         }
-        self.leading.watch_joiners(now, &self.life, self.contact.alive());
+        self.leading.watch_joiners(now, &self.incarnation, self.contact.alive());
         self.leading.plan_soon(now);
     }
 
-    /// Handles the beginning of this life as a member.
+    /// Handles the beginning of this incarnation as a member.
     fn on_admitted(&mut self, now: Now, out: &mut ControlOutput) {
-        self.joining.on_admitted(now, &self.life, out);
-        self.contact.on_admitted(now, &self.life, self.joining.seeds());
+        self.joining.on_admitted(now, &self.incarnation, out);
+        self.contact.on_admitted(now, &self.incarnation, self.joining.seeds());
         self.status.on_admitted(now);
         self.clock_rounds.ask_now(now);
         self.leading.on_admitted(now);
         self.after_gossip(now, out);
-        self.joining.invite(now, &self.life, out);
+        self.joining.invite(now, &self.incarnation, out);
     }
 
-    /// Handles the end of this life: it was given up or released.
+    /// Handles the end of this incarnation: it was given up or released.
     fn on_over(&mut self, now: Now, out: &mut ControlOutput) {
         self.status.on_over();
         self.clock_rounds.on_over();
@@ -1049,16 +1066,16 @@ impl Control {
         }
     }
 
-    /// Starts another life, because this one was given up.
+    /// Starts another incarnation, because this one was given up.
     fn rejoin(&mut self, now: Now, out: &mut ControlOutput) {
-        self.life.rejoin(now, self.membership().and_then(Membership::former_boot).unwrap_or(0));
+        self.incarnation.rejoin(now, self.membership().and_then(Membership::former_boot).unwrap_or(0));
         self.contact.rejoin(out);
         self.status.rejoin();
         self.leading.rejoin();
         self.joining.rejoin(now);
     }
 
-    /// Gives an input to the membership, if this life has one.
+    /// Gives an input to the membership, if this incarnation has one.
     fn gossip(
         &mut self,
         now: Now,
@@ -1070,22 +1087,22 @@ impl Control {
         }
     }
 
-    /// Passes on the output of the membership, and tells the cores which lives are alive.
+    /// Passes on the output of the membership, and tells the cores which incarnations are alive.
     fn after_gossip(&mut self, now: Now, out: &mut ControlOutput) {
-        self.contact.send_gossip(&self.life, out);
-        if self.contact.tell_events(&self.life, out) {
-            self.life.on_expelled(out);
+        self.contact.send_gossip(&self.incarnation, out);
+        if self.contact.tell_events(&self.incarnation, out) {
+            self.incarnation.on_expelled(out);
             return self.on_over(now, out);
         }
-        let changes = self.contact.look(now, &self.life, out);
-        self.leading.on_contact(now, &self.life, self.contact.alive(), changes);
+        let changes = self.contact.look(now, &self.incarnation, out);
+        self.leading.on_contact(now, &self.incarnation, self.contact.alive(), changes);
         if changes.asks_voters {
             self.clock_rounds.ask_now(now);
         }
         if changes.told_cores {
             self.status.report_soon(now);
         }
-        if let Some(map) = self.life.map().filter(|_| changes.alive) {
+        if let Some(map) = self.incarnation.map().filter(|_| changes.alive) {
             self.warnings.tell_risk(map, self.contact.alive(), out);
         }
     }
@@ -1096,10 +1113,10 @@ impl Control {
             return;
         }
         self.clock_rounds.on_answer(now, sender.no, sent, wall);
-        if self.clock_rounds.look(now, &self.life, self.contact.alive(), out) {
+        if self.clock_rounds.look(now, &self.incarnation, self.contact.alive(), out) {
             self.status.report_soon(now);
         }
-        if self.contact.on_answer(now, &self.life, sender, sent) {
+        if self.contact.on_answer(now, &self.incarnation, sender, sent) {
             self.after_gossip(now, out);
         }
     }

@@ -21,7 +21,7 @@ use std::net::SocketAddr;
 
 use gridkv_engine::Millis;
 
-use super::life::SILENT_MS;
+use super::incarnation::SILENT_MS;
 use crate::busy::NOTICE_MS;
 
 /// How long the node listens before it founds a cluster. Each old member sends three heartbeats in this time.

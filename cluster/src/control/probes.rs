@@ -24,7 +24,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::calls::is_member;
 use super::events::ControlOutput;
-use super::life::OwnLife;
+use super::incarnation::OwnIncarnation;
 use super::losses::{FEW_PINGS, LATE_MS, LinkLosses};
 use super::message::{Body, NodePace, Sender};
 use super::pings::LinkPing;
@@ -140,9 +140,9 @@ impl MemberProbes {
         &self.findings
     }
 
-    /// Begins the rounds, if this life has others to probe.
-    pub(super) fn on_map(&mut self, now: Now, life: &OwnLife) {
-        if probed_map(life).is_some() {
+    /// Begins the rounds, if this incarnation has others to probe.
+    pub(super) fn on_map(&mut self, now: Now, incarnation: &OwnIncarnation) {
+        if probed_map(incarnation).is_some() {
             self.round_at.get_or_insert(now.mono);
         }
     }
@@ -151,15 +151,17 @@ impl MemberProbes {
     pub(super) fn on_probe(
         &mut self,
         now: Now,
-        life: &OwnLife,
+        incarnation: &OwnIncarnation,
         (sender, sent, sightings): (&Sender, u64, Vec<Sighting>),
         out: &mut ControlOutput,
     ) -> Vec<NodeNo> {
         let mut vouched = Vec::new();
-        if !is_member(life, sender) || life.map().is_none_or(|map| sightings.len() > 2 * map.members.len()) {
+        if !is_member(incarnation, sender)
+            || incarnation.map().is_none_or(|map| sightings.len() > 2 * map.members.len())
+        {
             return vouched;
         }
-        life.send(sender.peer, Body::Echo { sent, pace: self.own_pace }, out);
+        incarnation.send(sender.peer, Body::Echo { sent, pace: self.own_pace }, out);
         let vouches =
             |it: &&Sighting| it.link == ProbedLink::Answers || self.judge.planted.has(Bug::LinkBreaksUnvouched);
         for sighting in sightings.iter().filter(vouches) {
@@ -175,8 +177,15 @@ impl MemberProbes {
         vouched
     }
 
-    pub(super) fn on_echo(&mut self, now: Now, life: &OwnLife, sender: &Sender, sent: Millis, pace: NodePace) {
-        let Some(member) = self.members.get_mut(&sender.no).filter(|_| is_member(life, sender)) else { return };
+    pub(super) fn on_echo(
+        &mut self,
+        now: Now,
+        incarnation: &OwnIncarnation,
+        sender: &Sender,
+        sent: Millis,
+        pace: NodePace,
+    ) {
+        let Some(member) = self.members.get_mut(&sender.no).filter(|_| is_member(incarnation, sender)) else { return };
         self.has_news |= member.broken_at.is_some() || member.unanswered >= SILENT;
         if let Some(broken_at) = member.broken_at.take() {
             member.losses.on_mended(now.mono, broken_at);
@@ -218,18 +227,25 @@ impl MemberProbes {
         }
     }
 
-    pub(super) fn on_ping(&mut self, now: Now, life: &OwnLife, ping: LinkPing, out: &mut ControlOutput) {
-        let Some(map) = probed_map(life).filter(|map| map.cluster == ping.cluster) else { return };
+    pub(super) fn on_ping(&mut self, now: Now, incarnation: &OwnIncarnation, ping: LinkPing, out: &mut ControlOutput) {
+        let Some(map) = probed_map(incarnation).filter(|map| map.cluster == ping.cluster) else { return };
         if !ping.is_answer {
-            let answer = LinkPing { sender: life.me(), is_answer: true, ..ping };
+            let answer = LinkPing { sender: incarnation.me(), is_answer: true, ..ping };
             out.datagrams.extend(map.member(ping.sender).map(|member| (member.about.peer, answer.encode())));
         } else if let Some(member) = self.members.get_mut(&ping.sender) {
             member.losses.on_answer(now.mono, ping.round, ping.number);
         }
     }
 
-    pub(super) fn on_lossy_links(&mut self, now: Now, life: &OwnLife, sender: &Sender, ends: Vec<NodeNo>) {
-        let is_sound = is_member(life, sender) && life.map().is_some_and(|map| ends.len() <= 2 * map.members.len());
+    pub(super) fn on_lossy_links(
+        &mut self,
+        now: Now,
+        incarnation: &OwnIncarnation,
+        sender: &Sender,
+        ends: Vec<NodeNo>,
+    ) {
+        let is_sound =
+            is_member(incarnation, sender) && incarnation.map().is_some_and(|map| ends.len() <= 2 * map.members.len());
         if let Some(member) = self.members.get_mut(&sender.no).filter(|_| is_sound) {
             member.lossy_ends = (ends, now.mono);
         }
@@ -241,9 +257,10 @@ impl MemberProbes {
     }
 
     /// Sends the pings of a round, and tells all members what the earlier ones have shown.
-    fn measure_losses(&mut self, now: Now, life: &OwnLife, map: &Map, out: &mut ControlOutput) {
+    fn measure_losses(&mut self, now: Now, incarnation: &OwnIncarnation, map: &Map, out: &mut ControlOutput) {
         let (ends, mut measured) = (Vec::from_iter(self.lossy_ends(now)), 0);
-        let ping = LinkPing { cluster: map.cluster, sender: life.me(), round: now.mono, number: 0, is_answer: false };
+        let ping =
+            LinkPing { cluster: map.cluster, sender: incarnation.me(), round: now.mono, number: 0, is_answer: false };
         for other in map.present() {
             let Some(member) = self.members.get_mut(&other.no) else { continue };
             if member.unanswered > 0 {
@@ -253,7 +270,7 @@ impl MemberProbes {
             measured += usize::from(pings > FEW_PINGS);
             out.datagrams.extend((0..pings).map(|number| (other.about.peer, LinkPing { number, ..ping }.encode())));
             if !ends.is_empty() {
-                life.send(other.about.peer, Body::LossyLinks(ends.clone()), out);
+                incarnation.send(other.about.peer, Body::LossyLinks(ends.clone()), out);
             }
         }
     }
@@ -266,7 +283,7 @@ impl MemberProbes {
     pub(super) fn on_deadline(
         &mut self,
         now: Now,
-        life: &OwnLife,
+        incarnation: &OwnIncarnation,
         alive: &BTreeSet<NodeNo>,
         out: &mut ControlOutput,
     ) -> bool {
@@ -274,27 +291,28 @@ impl MemberProbes {
         if !std::mem::take(&mut self.has_news) && !is_due {
             return false;
         }
-        let map = probed_map(life);
-        let others =
-            || map.iter().flat_map(|map| map.present()).filter(|it| it.no != life.me() && alive.contains(&it.no));
+        let map = probed_map(incarnation);
+        let others = || {
+            map.iter().flat_map(|map| map.present()).filter(|it| it.no != incarnation.me() && alive.contains(&it.no))
+        };
         let mut before = std::mem::take(&mut self.members);
         self.members = others().map(|member| (member.no, before.remove(&member.no).unwrap_or_default())).collect();
         let own = Vec::from_iter(self.members.iter().map(|(&node, member)| member.sighting(node)));
         if is_due {
-            let jitter = xxh3_64_with_seed(&now.mono.to_le_bytes(), life.me().0.into()) % (2 * JITTER_MS);
+            let jitter = xxh3_64_with_seed(&now.mono.to_le_bytes(), incarnation.me().0.into()) % (2 * JITTER_MS);
             self.round_at = map.map(|_| now.mono + ROUND_MS - JITTER_MS + jitter);
             if let Some(map) = map {
-                self.measure_losses(now, life, map, out);
+                self.measure_losses(now, incarnation, map, out);
             }
             for member in others() {
-                life.send(member.about.peer, Body::Probe { sent: now.mono, sightings: own.clone() }, out);
+                incarnation.send(member.about.peer, Body::Probe { sent: now.mono, sightings: own.clone() }, out);
             }
             for member in self.members.values_mut() {
                 (member.unanswered, member.has_echoed) = ((member.unanswered + 1).min(u8::MAX - 1), false);
                 member.samples.retain(|sample| member.unanswered < SILENT && sample.at + SAMPLE_MS > now.mono);
             }
         }
-        let found = map.map(|map| self.find(now, (map, life.me()), alive, &own)).unwrap_or_default();
+        let found = map.map(|map| self.find(now, (map, incarnation.me()), alive, &own)).unwrap_or_default();
         let Self { findings: before, .. } = self;
         let has_changed = (&found.broken, &found.lossy, &found.hindered, found.lacks_voters)
             != (&before.broken, &before.lossy, &before.hindered, before.lacks_voters)
@@ -330,7 +348,7 @@ impl MemberProbes {
 }
 
 /// The map of a member whose cluster has probes, and other members.
-fn probed_map(life: &OwnLife) -> Option<&Map> {
-    let map = life.map_as_member()?;
+fn probed_map(incarnation: &OwnIncarnation) -> Option<&Map> {
+    let map = incarnation.map_as_member()?;
     (map.has_log() && map.present().count() > 1).then_some(map)
 }

@@ -12,7 +12,7 @@ use std::net::SocketAddr;
 use gridkv_engine::Millis;
 
 use super::events::{ControlOutput, Disk};
-use super::life::OwnLife;
+use super::incarnation::OwnIncarnation;
 use super::message::{Body, Sender};
 use crate::ids::{NodeId, NodeNo, Now};
 use crate::map::{GenerationStage, Map, MapChange, MapRefusal, TAKEOVER_EPOCHS};
@@ -97,7 +97,7 @@ impl Rules for MapRules {
 /// Who waits for the result of a proposal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum ProposalWaiter {
-    /// A node that wants to join: its address, its id, its life.
+    /// A node that wants to join: its address, its id, its incarnation.
     Joiner(SocketAddr, NodeId, u64),
     /// An operator on this node.
     Operator(u64),
@@ -144,10 +144,11 @@ pub(super) struct Proposals {
 
 impl Proposals {
     /// `voter` is this node's state as a voter, from its disk.
-    pub(super) fn new(life: &OwnLife, voter: AcceptorState) -> Proposals {
+    pub(super) fn new(incarnation: &OwnIncarnation, voter: AcceptorState) -> Proposals {
         let hint = voter.accepted.as_ref().map(|(_, value)| value.as_slice());
-        let mut proposer = Proposer::new(MapRules::default(), NodeNo(0), life.ballot_life(), life.seed(), hint);
-        if let Some(map) = life.map() {
+        let mut proposer =
+            Proposer::new(MapRules::default(), NodeNo(0), incarnation.ballot_incarnation(), incarnation.seed(), hint);
+        if let Some(map) = incarnation.map() {
             // It was adopted, so it was chosen.
             proposer.learn(&map.encode());
         }
@@ -182,7 +183,7 @@ impl Proposals {
     /// Refuses a request of the seat `from` to accept a value, whatever its ballot.
     pub(super) fn refuse(
         &self,
-        life: &OwnLife,
+        incarnation: &OwnIncarnation,
         (to, from): (NodeNo, NodeNo),
         peer: SocketAddr,
         ballot: register::Ballot,
@@ -190,13 +191,13 @@ impl Proposals {
     ) {
         let message = RegisterMessage::Refused { ballot, promised: self.acceptor.state().promised };
         let body = Body::Register { to: from, from: to, message };
-        out.disk.push_back(Disk { voter: None, then: Some((peer, life.envelope(body))) });
+        out.disk.push_back(Disk { voter: None, then: Some((peer, incarnation.envelope(body))) });
     }
 
     /// Answers the request of the seat `from` at `peer` to this node's seat `to`.
     pub(super) fn vote(
         &mut self,
-        life: &OwnLife,
+        incarnation: &OwnIncarnation,
         (to, from): (NodeNo, NodeNo),
         peer: SocketAddr,
         message: RegisterMessage,
@@ -205,7 +206,7 @@ impl Proposals {
         if let Some(answer) = self.acceptor.on_message(message) {
             let voter = answer.persist.then(|| self.acceptor.encode_state());
             let body = Body::Register { to: from, from: to, message: answer.reply };
-            out.disk.push_back(Disk { voter, then: Some((peer, life.envelope(body))) });
+            out.disk.push_back(Disk { voter, then: Some((peer, incarnation.envelope(body))) });
         }
     }
 
@@ -341,36 +342,36 @@ pub(super) fn asks_voter(message: &RegisterMessage) -> bool {
 }
 
 /// Whether the sender has missed a takeover. Its values must not replace the one that this voter holds.
-pub(super) fn missed_takeover(life: &OwnLife, sender: &Sender) -> bool {
-    sender.epoch < life.epoch().saturating_sub(TAKEOVER_EPOCHS / 2)
+pub(super) fn missed_takeover(incarnation: &OwnIncarnation, sender: &Sender) -> bool {
+    sender.epoch < incarnation.epoch().saturating_sub(TAKEOVER_EPOCHS / 2)
 }
 
 /// Whether this node votes when `peer` asks the seat `to`.
 ///
 /// A founder has no map yet when it asks itself. Any other node without a seat has no vote. If a machine was replaced,
 /// the new node may be asked under the name of the old one, whose promises it does not know.
-pub(super) fn has_vote(life: &OwnLife, founds: bool, to: NodeNo, peer: SocketAddr) -> bool {
-    life.seat() == Some(to) || founds && peer == life.about().peer
+pub(super) fn has_vote(incarnation: &OwnIncarnation, founds: bool, to: NodeNo, peer: SocketAddr) -> bool {
+    incarnation.seat() == Some(to) || founds && peer == incarnation.about().peer
 }
 
 /// Sends a message of the proposer to the voter of a seat. A returning voter may have another address than the one in
 /// the map: `returning_at` knows it.
 pub(super) fn send_to_voter(
-    life: &OwnLife,
+    incarnation: &OwnIncarnation,
     alive: &BTreeSet<NodeNo>,
     returning_at: impl Fn(NodeId) -> Option<SocketAddr>,
     to: NodeNo,
     message: RegisterMessage,
     out: &mut ControlOutput,
 ) {
-    let at = match life.map() {
-        Some(map) if life.seat() != Some(to) => map
+    let at = match incarnation.map() {
+        Some(map) if incarnation.seat() != Some(to) => map
             .last_seated(to)
             .map(|m| returning_at(m.about.id).filter(|_| !alive.contains(&m.no)).unwrap_or(m.about.peer)),
-        _ => Some(life.about().peer),
+        _ => Some(incarnation.about().peer),
     };
     if let Some(at) = at {
-        life.send(at, Body::Register { to, from: life.seat().unwrap_or(NodeNo(0)), message }, out);
+        incarnation.send(at, Body::Register { to, from: incarnation.seat().unwrap_or(NodeNo(0)), message }, out);
     }
 }
 

@@ -25,7 +25,7 @@ pub(super) struct SequenceChoice {
     setting: Option<bool>,
     /// Since when this node has seen a cluster without a choice that suits the sequence and lacks no member.
     suits_since: Option<Millis>,
-    /// The present lives whose programs are known to say `off` if that is their setting.
+    /// The present incarnations whose programs are known to say `off` if that is their setting.
     able_to_refuse: BTreeSet<NodeNo>,
 }
 
@@ -34,9 +34,9 @@ impl SequenceChoice {
         SequenceChoice { setting, suits_since: None, able_to_refuse: BTreeSet::new() }
     }
 
-    /// The program of this life speaks versions up to `highest`.
-    pub(super) fn on_heard(&mut self, map: &Map, life: NodeNo, highest: u16) {
-        if map.awaits_sequence_choice() && highest >= HIGHEST_VERSION && self.able_to_refuse.insert(life) {
+    /// The program of this incarnation speaks versions up to `highest`.
+    pub(super) fn on_heard(&mut self, map: &Map, incarnation: NodeNo, highest: u16) {
+        if map.awaits_sequence_choice() && highest >= HIGHEST_VERSION && self.able_to_refuse.insert(incarnation) {
             self.able_to_refuse.retain(|known| map.present().any(|member| member.no == *known));
         }
     }
@@ -99,7 +99,7 @@ mod tests {
     fn the_leader_waits_until_no_member_runs_an_older_program() {
         let (map, all) = (Map { version: OLDEST_VERSION, ..logged() }, BTreeSet::from([1, 2, 3].map(NodeNo)));
         let mut choice = SequenceChoice::new(None);
-        [1, 2].into_iter().for_each(|life| choice.on_heard(&map, NodeNo(life), HIGHEST_VERSION));
+        [1, 2].into_iter().for_each(|incarnation| choice.on_heard(&map, NodeNo(incarnation), HIGHEST_VERSION));
         for (highest, from, proposal) in
             [(OLDEST_VERSION, 0, None), (HIGHEST_VERSION, 10, Some(MapChange::FirstSequence(true)))]
         {

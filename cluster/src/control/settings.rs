@@ -1,4 +1,4 @@
-//! What a control plane starts with: its settings, and the data of former lives.
+//! What a control plane starts with: its settings, and the data of former incarnations.
 
 use std::net::SocketAddr;
 
@@ -54,7 +54,7 @@ impl Start {
     }
 }
 
-/// The data of former lives in a node's directory.
+/// The data of former incarnations in a node's directory.
 #[derive(Clone, Debug, Default)]
 pub struct Remembered {
     /// The last map that it adopted.
@@ -63,10 +63,11 @@ pub struct Remembered {
     pub voter: register::AcceptorState,
 }
 
-/// The boot of a process whose directory knows a life with the boot `last`; `None` if there is no higher number.
+/// The boot of a process whose directory knows an incarnation with the boot `last`; `None` if there is no higher
+/// number.
 ///
 /// It is the time, unless `last` is ahead of the clock. Then the time still has a part in it: a directory that is
-/// restored twice must not begin the same life twice.
+/// restored twice must not begin the same incarnation twice.
 #[doc(hidden)]
 pub fn boot_after(last: u64, wall: Millis) -> Option<u64> {
     if wall > last { Some(wall) } else { last.checked_add(1 + wall % (1 << 14)) }
@@ -79,12 +80,13 @@ impl Remembered {
         self.map.clone().or_else(|| self.accepted())
     }
 
-    /// The newer of the map that it adopted and the one that it voted for. A change is answered once the vote is stored.
+    /// The newer of the map that it adopted and the one that it voted for. A change is answered once the vote is
+    /// stored.
     pub fn newest(&self) -> Option<Map> {
         self.accepted().into_iter().chain(self.map.clone()).max_by_key(|map| map.epoch)
     }
 
-    /// The boot of the last life of a node that these data know; 0 if they know none.
+    /// The boot of the last incarnation of a node that these data know; 0 if they know none.
     pub(super) fn last_boot(&self, id: NodeId) -> u64 {
         let boot = |map: &Map| Some(map.last_life_of(id)?.about.boot);
         self.accepted().iter().chain(&self.map).filter_map(boot).max().unwrap_or(0)
@@ -124,7 +126,8 @@ pub struct ControlSettings {
 }
 
 impl ControlSettings {
-    /// Corrects these settings and the remembered map by what former lives have left. Returns [`Remembered::known`].
+    /// Corrects these settings and the remembered map by what former incarnations have left. Returns
+    /// [`Remembered::known`].
     pub(super) fn resume(&mut self, remembered: &mut Remembered) -> Option<Map> {
         if let Some(accepted) = remembered.accepted().filter(|map| map.votes_alone(self.about.id))
             && remembered.map.as_ref().is_none_or(|map| map.epoch < accepted.epoch)
@@ -156,7 +159,7 @@ impl ControlSettings {
             self.start = Start::Join(seeds.iter().copied().chain(others).collect());
         }
         if let Some(last) = known.as_ref().and_then(|map| map.last_life_of(self.about.id)) {
-            // The clock may have been ahead when the last life began. A node with a directory already has such a
+            // The clock may have been ahead when the last incarnation began. A node with a directory already has such a
             // number there.
             self.about.boot = self.about.boot.max(last.about.boot + 1);
         }

@@ -54,7 +54,7 @@ impl StatusReporter {
         StatusReporter { adopted: 0, filled: BTreeSet::new(), full_until: 0, syncing_until: 0, report_at: Millis::MAX }
     }
 
-    /// Begins the reports of a life.
+    /// Begins the reports of an incarnation.
     pub(super) fn on_admitted(&mut self, now: Now) {
         self.report_at = now.mono;
     }
@@ -105,12 +105,12 @@ impl StatusReporter {
         self.filled.retain(|(shard, epoch)| map.placements[usize::from(*shard)].epoch == *epoch);
     }
 
-    /// Reports no more: this life is over.
+    /// Reports no more: this incarnation is over.
     pub(super) fn on_over(&mut self) {
         self.report_at = Millis::MAX;
     }
 
-    /// The next life has adopted and filled nothing.
+    /// The next incarnation has adopted and filled nothing.
     pub(super) fn rejoin(&mut self) {
         self.adopted = 0;
         self.filled.clear();

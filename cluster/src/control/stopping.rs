@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 use gridkv_engine::Millis;
 
 use super::events::{ClusterEvent, ControlOutput};
-use super::life::OwnLife;
+use super::incarnation::OwnIncarnation;
 use super::message::Body;
 use super::proposals::MapOutcome;
 use crate::map::Map;
@@ -38,7 +38,7 @@ impl Departure {
     pub(super) fn begin(
         &mut self,
         now: Millis,
-        life: &OwnLife,
+        incarnation: &OwnIncarnation,
         returns: bool,
         expects_others: bool,
         out: &mut ControlOutput,
@@ -46,9 +46,9 @@ impl Departure {
         if self.leaving.is_some() {
             return false;
         }
-        if life.about().storage.lasts() {
-            let shares = |map: &Map| map.placements.iter().any(|p| p.names(life.me()) && p.replicas.len() > 1);
-            if life.map_as_member().is_some_and(|map| map.has_log() && shares(map)) {
+        if incarnation.about().storage.lasts() {
+            let shares = |map: &Map| map.placements.iter().any(|p| p.names(incarnation.me()) && p.replicas.len() > 1);
+            if incarnation.map_as_member().is_some_and(|map| map.has_log() && shares(map)) {
                 (self.leaving, self.relief_until) = (Some(true), Some(now + RELIEF_MS));
                 return true;
             }
@@ -58,29 +58,35 @@ impl Departure {
         }
         self.leaving = Some(returns);
         // One of several instances is alone only for a moment: the next one is about to start.
-        if !life.is_member() || life.is_alone() && !expects_others {
+        if !incarnation.is_member() || incarnation.is_alone() && !expects_others {
             out.events.push(ClusterEvent::Released);
         }
         true
     }
 
-    /// The leader at an address has relieved the life `boot`. It repeats that until the life has answered, or ended.
-    pub(super) fn on_relieved(&mut self, life: &OwnLife, (leader, boot): (SocketAddr, u64), out: &mut ControlOutput) {
-        if boot != life.about().boot || self.leaving.is_none() {
+    /// The leader at an address has relieved the incarnation `boot`. It repeats that until the incarnation has
+    /// answered, or ended.
+    pub(super) fn on_relieved(
+        &mut self,
+        incarnation: &OwnIncarnation,
+        (leader, boot): (SocketAddr, u64),
+        out: &mut ControlOutput,
+    ) {
+        if boot != incarnation.about().boot || self.leaving.is_none() {
             return;
-        } else if life.about().storage.lasts() {
+        } else if incarnation.about().storage.lasts() {
             return out.events.extend(self.relief_until.take().map(|_| ClusterEvent::Released));
         }
         out.ends_clients |= self.relieved_by.replace(leader).is_none();
         if self.has_answered {
-            self.on_answered(life, out);
+            self.on_answered(incarnation, out);
         }
     }
 
     /// No request of this node's clients is under way, and none will begin.
-    pub(super) fn on_answered(&mut self, life: &OwnLife, out: &mut ControlOutput) {
+    pub(super) fn on_answered(&mut self, incarnation: &OwnIncarnation, out: &mut ControlOutput) {
         self.has_answered = true;
-        self.relieved_by.into_iter().for_each(|leader| life.send(leader, Body::Answered, out));
+        self.relieved_by.into_iter().for_each(|leader| incarnation.send(leader, Body::Answered, out));
     }
 
     /// Releases a node on disk that no leader will relieve.
@@ -91,8 +97,13 @@ impl Departure {
 }
 
 /// Sends the map that has released the node at `peer`. That node is no longer a member, so it gets the map separately.
-pub(super) fn tell_leaver(life: &OwnLife, peer: SocketAddr, outcome: MapOutcome, out: &mut ControlOutput) {
-    if let (MapOutcome::Chosen(map), true) = (outcome, peer != life.about().peer) {
-        life.send(peer, Body::Map(map), out);
+pub(super) fn tell_leaver(
+    incarnation: &OwnIncarnation,
+    peer: SocketAddr,
+    outcome: MapOutcome,
+    out: &mut ControlOutput,
+) {
+    if let (MapOutcome::Chosen(map), true) = (outcome, peer != incarnation.about().peer) {
+        incarnation.send(peer, Body::Map(map), out);
     }
 }

@@ -18,7 +18,7 @@ use std::net::SocketAddr;
 use gridkv_engine::Millis;
 
 use super::events::ControlOutput;
-use super::life::OwnLife;
+use super::incarnation::OwnIncarnation;
 use super::message::{Body, Sender, SwitchReport};
 use crate::ids::{NodeNo, Now};
 use crate::map::{Map, MapChange, ReplicationMode, SwitchStage, SwitchStep};
@@ -126,16 +126,16 @@ impl Switching {
         };
     }
 
-    pub(super) fn on_core_ready(&mut self, now: Now, life: &OwnLife, ready: CoreReady) {
-        if self.look_at.is_some() && ready.epoch == life.epoch() {
+    pub(super) fn on_core_ready(&mut self, now: Now, incarnation: &OwnIncarnation, ready: CoreReady) {
+        if self.look_at.is_some() && ready.epoch == incarnation.epoch() {
             self.cores.insert(ready.first_shard, ready.expired_until);
             (self.look_at, self.report_at) = (Some(now.mono), now.mono);
         }
     }
 
-    pub(super) fn on_report(&mut self, now: Now, life: &OwnLife, sender: &Sender, report: SwitchReport) {
-        let is_member = life.map().is_some_and(|map| map.member(sender.no).is_some());
-        if self.is_mine && is_member && sender.epoch == life.epoch() {
+    pub(super) fn on_report(&mut self, now: Now, incarnation: &OwnIncarnation, sender: &Sender, report: SwitchReport) {
+        let is_member = incarnation.map().is_some_and(|map| map.member(sender.no).is_some());
+        if self.is_mine && is_member && sender.epoch == incarnation.epoch() {
             // Reports may overtake each other, and a member that was ready stays so.
             if report != SwitchReport::Working || !self.reports.contains_key(&sender.no) {
                 self.reports.insert(sender.no, (report, now.mono));
@@ -153,21 +153,24 @@ impl Switching {
     pub(super) fn on_deadline(
         &mut self,
         now: Now,
-        life: &OwnLife,
+        incarnation: &OwnIncarnation,
         alive: &BTreeSet<NodeNo>,
         trouble: Option<SwitchReport>,
         out: &mut ControlOutput,
     ) -> Option<MapChange> {
         self.look_at.take_if(|at| *at <= now.mono)?;
-        let map = life.map_as_member()?;
+        let map = incarnation.map_as_member()?;
         let stage = map.switch.stage?;
         if self.report_at <= now.mono {
             self.report_at = now.mono + REPORT_MS;
-            let report = trouble.unwrap_or(match self.cores.len() == usize::from(life.about().cores) {
+            let report = trouble.unwrap_or(match self.cores.len() == usize::from(incarnation.about().cores) {
                 true => SwitchReport::Ready { expired_until: self.cores.values().fold(now.wall, |a, &b| a.max(b)) },
                 false => SwitchReport::Working,
             });
-            life.address_of(map.switch.by).into_iter().for_each(|to| life.send(to, Body::Switch(report), out));
+            incarnation
+                .address_of(map.switch.by)
+                .into_iter()
+                .for_each(|to| incarnation.send(to, Body::Switch(report), out));
         }
         let step = if self.is_mine {
             self.next_step(now, map, stage, alive).unwrap_or_else(|failure| {
@@ -175,15 +178,15 @@ impl Switching {
                 Some(SwitchStep::Cancel)
             })
         } else {
-            self.is_abandoned(now, life, map, alive).then_some(SwitchStep::Cancel)
+            self.is_abandoned(now, incarnation, map, alive).then_some(SwitchStep::Cancel)
         };
         self.look_at = Some(if step.is_some() { now.mono + AGAIN_MS } else { self.report_at });
         step.map(|step| MapChange::Switch { epoch: map.epoch, step })
     }
 
     /// The addresses of the members whose first report in this stage is late. They may lack its map.
-    pub(super) fn unheard(&self, now: Now, life: &OwnLife) -> Vec<SocketAddr> {
-        let map = life.map().filter(|_| self.is_mine && self.stage_at + REPORT_MS <= now.mono);
+    pub(super) fn unheard(&self, now: Now, incarnation: &OwnIncarnation) -> Vec<SocketAddr> {
+        let map = incarnation.map().filter(|_| self.is_mine && self.stage_at + REPORT_MS <= now.mono);
         let members = map.into_iter().flat_map(|map| map.present());
         members.filter(|member| !self.reports.contains_key(&member.no)).map(|member| member.about.peer).collect()
     }
@@ -232,8 +235,8 @@ impl Switching {
     }
 
     /// Whether this node is a voter, and must cancel in place of the node that switches.
-    fn is_abandoned(&self, now: Now, life: &OwnLife, map: &Map, alive: &BTreeSet<NodeNo>) -> bool {
-        let Some(rank) = map.voters.iter().position(|seat| Some(*seat) == life.seat()) else { return false };
+    fn is_abandoned(&self, now: Now, incarnation: &OwnIncarnation, map: &Map, alive: &BTreeSet<NodeNo>) -> bool {
+        let Some(rank) = map.voters.iter().position(|seat| Some(*seat) == incarnation.seat()) else { return false };
         let patience = PAUSE_MS + VOTER_MS * (rank as Millis + 1);
         !alive.contains(&map.switch.by) || self.paused_at.is_some_and(|at| at + patience <= now.mono)
     }

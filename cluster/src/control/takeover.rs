@@ -6,7 +6,7 @@
 use gridkv_engine::Millis;
 
 use super::contact::Contact;
-use super::life::OwnLife;
+use super::incarnation::OwnIncarnation;
 use super::proposals::MapOutcome;
 use crate::ids::Now;
 use crate::map::{Map, MapChange};
@@ -28,12 +28,18 @@ pub(super) enum TakeoverStep {
 }
 
 /// Decides on a takeover. The voters may be asked again `until` then.
-pub(super) fn decide(now: Now, life: &OwnLife, contact: &Contact, outcome: &MapOutcome, until: Millis) -> TakeoverStep {
-    let (voters_are_silent, is_isolated) = (*outcome == MapOutcome::Unavailable, contact.is_isolated(life));
+pub(super) fn decide(
+    now: Now,
+    incarnation: &OwnIncarnation,
+    contact: &Contact,
+    outcome: &MapOutcome,
+    until: Millis,
+) -> TakeoverStep {
+    let (voters_are_silent, is_isolated) = (*outcome == MapOutcome::Unavailable, contact.is_isolated(incarnation));
     if voters_are_silent && !is_isolated && now.mono < until {
         return TakeoverStep::ProbeAgain;
     }
-    let Some(map) = life.map().filter(|_| voters_are_silent) else {
+    let Some(map) = incarnation.map().filter(|_| voters_are_silent) else {
         return TakeoverStep::Refuse(
             "a majority of the voters answers, so no takeover is needed: REMOVE the members that are gone".into(),
         );
@@ -43,7 +49,10 @@ pub(super) fn decide(now: Now, life: &OwnLife, contact: &Contact, outcome: &MapO
             "the voters do not vote, but gossip says that they run: stop them, or look at their logs".into(),
         );
     }
-    match map.apply(&MapChange::TakeOver { life: life.me(), reachable: contact.alive().iter().copied().collect() }) {
+    match map.apply(&MapChange::TakeOver {
+        incarnation: incarnation.me(),
+        reachable: contact.alive().iter().copied().collect(),
+    }) {
         Ok(map) => TakeoverStep::Force(Box::new(map.stamped())),
         Err(refusal) => TakeoverStep::Refuse(refusal.to_string()),
     }

@@ -4,16 +4,16 @@ mod abstention;
 mod failover;
 mod first_node;
 mod forks;
+mod health_poll;
 mod losses;
 mod numbers;
-mod survey;
 
 use std::collections::{BTreeMap, BinaryHeap};
 use std::net::SocketAddr;
 
 use super::joining::JOIN_ALONE;
 use super::*;
-use crate::health::HealthSurvey;
+use crate::health::HealthPoll;
 use crate::map::Stage;
 use crate::map::testing::candidate;
 use crate::quorum::Quorums;
@@ -70,8 +70,8 @@ struct World {
     first_version: Option<u16>,
     /// The results of operators' orders.
     results: Vec<Result<(), String>>,
-    /// The results of surveys, and the nodes whose drivers owe a report.
-    surveys: Vec<HealthSurvey>,
+    /// The results of health polls, and the nodes whose drivers owe a report.
+    health_polls: Vec<HealthPoll>,
     wants_health: Vec<SocketAddr>,
     /// By how much clocks are ahead.
     ahead: BTreeMap<SocketAddr, i64>,
@@ -155,7 +155,7 @@ impl World {
             }
         }
         self.results.extend(out.proposed.drain(..).map(|(_, result)| result.map_err(|why| why.to_string())));
-        self.surveys.extend(out.surveys.drain(..).map(|(_, survey)| survey));
+        self.health_polls.extend(out.health_polls.drain(..).map(|(_, health_poll)| health_poll));
         self.wants_health.extend(out.wants_health.then_some(at));
         self.events.extend(out.events.drain(..).map(|event| (id, event)));
         if let Some(quarantined) = out.quarantined {
@@ -269,7 +269,7 @@ fn three_nodes_become_a_cluster_with_three_copies_and_three_voters() {
 }
 
 #[test]
-fn a_killed_node_comes_back_as_another_life_and_is_filled() {
+fn a_killed_node_comes_back_as_another_incarnation_and_is_filled() {
     let mut world = World::default();
     world.three();
     world.kill(2);
@@ -278,8 +278,8 @@ fn a_killed_node_comes_back_as_another_life_and_is_filled() {
     world.start(2, 2, seeds());
     assert!(world.run_until(30_000, |world| world.at_rest(3, 3)), "{:?}", world.nodes);
     let map = world.nodes.values().next().unwrap().map().unwrap();
-    let life = map.life_of(NodeId(2)).unwrap();
-    assert_eq!((life.about.boot, life.seat.0 <= 3, life.no.0 > 3), (2, true, true));
+    let incarnation = map.life_of(NodeId(2)).unwrap();
+    assert_eq!((incarnation.about.boot, incarnation.seat.0 <= 3, incarnation.no.0 > 3), (2, true, true));
 }
 
 #[test]
@@ -359,7 +359,7 @@ fn a_second_process_with_a_nodes_id_is_refused_and_a_node_that_moved_is_not() {
 }
 
 #[test]
-fn a_later_life_that_only_gossip_knows_ends_a_node_unless_it_had_the_same_address() {
+fn a_later_incarnation_that_only_gossip_knows_ends_a_node_unless_it_had_the_same_address() {
     for is_former in [true, false] {
         let mut world = World::default();
         world.three();
@@ -449,7 +449,7 @@ fn a_former_member_with_an_old_program_gets_a_map_that_it_can_read_and_that_no_m
     let (now, before) = (world.clock(), world.nodes[&first].map().unwrap().clone());
     let upgraded = Map { version: HIGHEST_VERSION, ..before.apply(&MapChange::Lose(NodeNo(3))).unwrap() };
     let mut deliver = |from: SocketAddr, highest, body, to: SocketAddr| {
-        let (bytes, mut out) = (world.nodes[&from].life.envelope(body), ControlOutput::default());
+        let (bytes, mut out) = (world.nodes[&from].incarnation.envelope(body), ControlOutput::default());
         world.nodes.get_mut(&to).unwrap().on_peer_message(now, highest, &bytes, &mut out);
         out
     };
@@ -482,7 +482,7 @@ fn a_cluster_is_founded_at_the_highest_version_that_all_founders_speak() {
 fn a_node_asks_an_older_program_for_admission_only_after_a_map_that_it_can_read() {
     let mut world = World { first_version: Some(OLDEST_VERSION), ..World::default() };
     world.three();
-    let (now, seed) = (world.clock(), &world.nodes[&candidate(1, 0).peer].life);
+    let (now, seed) = (world.clock(), &world.nodes[&candidate(1, 0).peer].incarnation);
     let invitation = seed.envelope(Body::JoinAgain { boot: 1, ticket: message::Ticket { boot: 1, at: 1 } });
     let older = OLDEST_VERSION - 1;
     for (highest, version) in [(OLDEST_VERSION, OLDEST_VERSION), (OLDEST_VERSION, older), (older, older)] {
@@ -636,9 +636,9 @@ fn a_machine_that_was_replaced_has_no_vote() {
     let mut newcomer = Control::new(settings, Remembered::default(), 5);
     let asks = &world.nodes[&candidate(1, 0).peer];
     let seat = asks.map().unwrap().life_of(NodeId(2)).unwrap().seat;
-    let ballot = register::Ballot { counter: 99, node: NodeNo(1), life: 1 };
+    let ballot = register::Ballot { counter: 99, node: NodeNo(1), incarnation: 1 };
     let body = Body::Register { to: seat, from: NodeNo(1), message: RegisterMessage::Prepare { ballot } };
-    let bytes = asks.life.envelope(body);
+    let bytes = asks.incarnation.envelope(body);
     let (now, mut out) = (world.clock(), ControlOutput::default());
     newcomer.on_message(now, &bytes, &mut out);
     assert!(out.disk.is_empty(), "it promises nothing");
@@ -648,7 +648,7 @@ fn a_machine_that_was_replaced_has_no_vote() {
 }
 
 /// A node that was asked for admission was paused for long. Meanwhile another machine got the address of the
-/// asking one. Admitting the first machine now would end the life of the second.
+/// asking one. Admitting the first machine now would end the incarnation of the second.
 #[test]
 fn who_asked_long_ago_is_not_admitted() {
     let mut world = World::default();
@@ -681,9 +681,9 @@ fn who_asked_long_ago_is_not_admitted() {
     assert!(!world.events.contains(&(NodeId(44), ClusterEvent::Expelled)));
 }
 
-/// A copy of a node's directory looks like the original, but the life that is already there can be recognised.
+/// A copy of a node's directory looks like the original, but the incarnation that is already there can be recognised.
 #[test]
-fn a_copy_of_a_nodes_directory_does_not_end_its_life() {
+fn a_copy_of_a_nodes_directory_does_not_end_its_incarnation() {
     let mut world = World::default();
     world.three();
     // It knows the map and the others, but does not hear from them at first, so it proposes its own admission.
@@ -700,8 +700,8 @@ fn a_copy_of_a_nodes_directory_does_not_end_its_life() {
     };
     assert!(world.run_until(30_000, refused), "{:?}", world.nodes[&there]);
     let map = world.nodes[&candidate(1, 0).peer].map().unwrap();
-    let life = map.life_of(NodeId(2)).unwrap();
-    assert_eq!((life.about.boot, life.about.peer), (1, candidate(2, 0).peer));
+    let incarnation = map.life_of(NodeId(2)).unwrap();
+    assert_eq!((incarnation.about.boot, incarnation.about.peer), (1, candidate(2, 0).peer));
     assert!(!world.events.contains(&(NodeId(2), ClusterEvent::Expelled)));
 }
 
@@ -710,9 +710,9 @@ fn a_copy_of_a_nodes_directory_does_not_end_its_life() {
 fn a_node_comes_to_the_cluster_of_its_seeds_and_to_no_other() {
     let mut world = World::default();
     world.three();
-    let theirs = world.nodes[&candidate(1, 0).peer].life.envelope(Body::MapWanted);
+    let theirs = world.nodes[&candidate(1, 0).peer].incarnation.envelope(Body::MapWanted);
     let map = world.nodes[&candidate(1, 0).peer].map().unwrap().clone();
-    let told = world.nodes[&candidate(1, 0).peer].life.envelope(Body::Map(map.encode()));
+    let told = world.nodes[&candidate(1, 0).peer].incarnation.envelope(Body::Map(map.encode()));
     let settings = settings(Start::Join(vec![candidate(8, 0).peer]), candidate(4, 1));
     let mut newcomer = Control::new(settings, Remembered::default(), 5);
     let (now, mut out) = (world.clock(), ControlOutput::default());
@@ -721,12 +721,12 @@ fn a_node_comes_to_the_cluster_of_its_seeds_and_to_no_other() {
     for bytes in [&theirs, &told] {
         newcomer.on_message(now, bytes, &mut out);
     }
-    assert!(newcomer.map().is_none() && out.messages.is_empty() && newcomer.life.cluster() == 0, "{out:?}");
+    assert!(newcomer.map().is_none() && out.messages.is_empty() && newcomer.incarnation.cluster() == 0, "{out:?}");
 }
 
 /// Many nodes start at once after a power cut, and propose before they know their seats.
 #[test]
-fn no_two_lives_make_the_same_ballot() {
+fn no_two_incarnations_make_the_same_ballot() {
     let ballot = |n: u16, boot: u64| {
         let about = candidate(n, boot);
         let map = Map::create(77, 5, 32, QUORUMS, candidate(1, 1));
@@ -789,10 +789,10 @@ fn a_node_that_was_only_busy_does_not_take_itself_for_cut_off() {
     }
 }
 
-/// An instance was admitted, was cut off before it heard of that, and was given up. It asked for ever under a life that
-/// was over: until it is a member, an instance ignores maps that do not name it.
+/// An instance was admitted, was cut off before it heard of that, and was given up. It asked for ever under an
+/// incarnation that was over: until it is a member, an instance ignores maps that do not name it.
 #[test]
-fn an_instance_that_was_given_up_before_it_heard_of_its_admission_joins_as_another_life() {
+fn an_instance_that_was_given_up_before_it_heard_of_its_admission_joins_as_another_incarnation() {
     let mut world = World::default();
     world.three();
     let Start::Found(new) = founder() else { unreachable!() };
@@ -800,7 +800,7 @@ fn an_instance_that_was_given_up_before_it_heard_of_its_admission_joins_as_anoth
     let at = candidate(4, 0).peer;
     assert!(world.run_until(10_000, |world| world.nodes[&at].joining.is_invited()));
     let map = world.nodes[&candidate(1, 0).peer].map().unwrap().apply(&MapChange::Admit(candidate(4, 1))).unwrap();
-    let (now, over) = (world.clock(), map.apply(&MapChange::Leave { life: NodeNo(4), returns: true }).unwrap());
+    let (now, over) = (world.clock(), map.apply(&MapChange::Leave { incarnation: NodeNo(4), returns: true }).unwrap());
     let instance = world.nodes.get_mut(&at).unwrap();
     instance.learn(now, over, &mut ControlOutput::default());
     assert!(instance.about().boot > 1 && instance.map().is_none());
@@ -818,7 +818,7 @@ fn a_node_that_has_just_become_the_only_voter_knows_it_after_a_crash() {
     [1, 2].into_iter().for_each(|node| world.kill(node));
     let disk = world.disks.get_mut(&NodeId(2)).unwrap();
     let joint = disk.map.as_ref().unwrap().apply(&MapChange::Voters(vec![NodeNo(2)])).unwrap();
-    let ballot = register::Ballot { counter: 9, node: NodeNo(1), life: 1 };
+    let ballot = register::Ballot { counter: 9, node: NodeNo(1), incarnation: 1 };
     let accepted = Some((ballot, joint.apply(&MapChange::VotersDone).unwrap().encode()));
     disk.voter = register::AcceptorState { promised: ballot, accepted };
     world.start(2, 2, seeds());
@@ -839,10 +839,10 @@ fn a_node_that_waits_for_the_only_voter_says_so_once() {
     assert_eq!(world.events.iter().filter(|(_, event)| matches!(event, ClusterEvent::Orphaned(_))).count(), 1);
 }
 
-/// A node counts from the number on its disk when it starts. Its life was given up, it returned as another one,
+/// A node counts from the number on its disk when it starts. Its incarnation was given up, it returned as another one,
 /// and the process ended before that was on disk. This happened several times.
 #[test]
-fn no_two_processes_come_to_the_same_life() {
+fn no_two_processes_come_to_the_same_incarnation() {
     let after = |boot: u64, seed: u64, named: u64| {
         let settings = settings(seeds(), candidate(4, boot));
         let mut control = Control::new(settings, Remembered::default(), seed);
@@ -871,9 +871,9 @@ fn who_was_taken_long_ago_is_not_refused_for_good() {
     let refused = |times: &[Millis]| {
         let mut control = Control::new(settings(seeds(), candidate(4, 1)), Remembered::default(), 5);
         let mut out = ControlOutput::default();
-        times
-            .iter()
-            .for_each(|&mono| control.joining.on_taken(Now { mono, wall: mono }, &control.life, 1, at, &mut out));
+        times.iter().for_each(|&mono| {
+            control.joining.on_taken(Now { mono, wall: mono }, &control.incarnation, 1, at, &mut out)
+        });
         control.joining.is_refused()
     };
     assert!(!refused(&[0, 10_500]));
@@ -885,14 +885,14 @@ fn who_was_taken_long_ago_is_not_refused_for_good() {
 fn a_copy_of_a_running_node_says_so_while_it_waits() {
     let mut control = Control::new(settings(seeds(), candidate(4, 1)), Remembered::default(), 5);
     let (now, at) = (Now::default(), candidate(8, 0).peer);
-    control.joining.on_taken(now, &control.life, 1, at, &mut ControlOutput::default());
+    control.joining.on_taken(now, &control.incarnation, 1, at, &mut ControlOutput::default());
     assert!(control.waits_for(now).is_some_and(|why| why.contains("another process with this node's id")));
 }
 
-/// The node got its new life while its clock was an hour ahead. Then the clock was corrected, and the process
+/// The node got its new incarnation while its clock was an hour ahead. Then the clock was corrected, and the process
 /// restarted.
 #[test]
-fn a_life_that_began_with_a_wrong_clock_can_be_followed() {
+fn an_incarnation_that_began_with_a_wrong_clock_can_be_followed() {
     let mut world = World::default();
     world.three();
     world.start(4, 3_600_000, seeds());
@@ -921,9 +921,9 @@ fn who_was_cut_off_is_isolated_until_it_knows_the_newest_map() {
     assert!(world.run_until(10_000, is_told(false)));
 }
 
-/// The same life was given up, and the map still names it.
+/// The same incarnation was given up, and the map still names it.
 #[test]
-fn a_lost_life_that_began_with_a_wrong_clock_can_be_followed() {
+fn a_lost_incarnation_that_began_with_a_wrong_clock_can_be_followed() {
     let mut world = World::default();
     world.three();
     world.kill(3);
@@ -932,8 +932,8 @@ fn a_lost_life_that_began_with_a_wrong_clock_can_be_followed() {
     world.kill(3);
     let (at, now, mut out) = (candidate(1, 0).peer, world.clock(), ControlOutput::default());
     let asked = world.nodes.get_mut(&at).unwrap();
-    let life = asked.map().unwrap().life_of(NodeId(3)).unwrap().no;
-    asked.propose(now, 1, MapChange::Lose(life), &mut out);
+    let incarnation = asked.map().unwrap().life_of(NodeId(3)).unwrap().no;
+    asked.propose(now, 1, MapChange::Lose(incarnation), &mut out);
     world.act(at, out);
     let is_lost = |world: &World| world.nodes[&at].map().unwrap().life_of(NodeId(3)).is_none();
     assert!(world.run_until(10_000, is_lost));
@@ -967,7 +967,7 @@ fn what_a_voter_only_voted_for_is_no_map() {
     let voted = chosen.apply(&MapChange::Drain(NodeNo(1), true)).unwrap();
     let disk = world.disks.get_mut(&NodeId(3)).unwrap();
     disk.map = None;
-    disk.voter.accepted = Some((register::Ballot { counter: 1, node: NodeNo(3), life: 1 }, voted.encode()));
+    disk.voter.accepted = Some((register::Ballot { counter: 1, node: NodeNo(3), incarnation: 1 }, voted.encode()));
     let (alone, others) = (candidate(3, 0).peer, [candidate(1, 0).peer, candidate(2, 0).peer]);
     world.cut = others.iter().flat_map(|&at| [(at, alone), (alone, at)]).collect();
     world.start(3, 2, founder());

@@ -1,7 +1,7 @@
 //! What the programs of other nodes speak, and what follows for the cluster version.
 //!
 //! The greeting of a link names the highest version of its program, and the driver passes that on with each control
-//! message. So one message of a life, of any kind, proves what that life speaks.
+//! message. So one message of an incarnation, of any kind, proves what that incarnation speaks.
 //!
 //! - A cluster is founded at the highest version that all instances speak which have taken part.
 //! - An upgrade asks every member anew, and is proposed when all have answered.
@@ -15,7 +15,7 @@ use std::net::SocketAddr;
 use gridkv_engine::Millis;
 
 use super::events::ControlOutput;
-use super::life::OwnLife;
+use super::incarnation::OwnIncarnation;
 use super::message::{Body, Sender};
 use super::sequence_choice::SequenceChoice;
 use super::settings::NewCluster;
@@ -36,7 +36,7 @@ struct UpgradeRound {
     token: u64,
     ask_at: Millis,
     until: Millis,
-    /// The highest version of each life that has sent a message since the order.
+    /// The highest version of each incarnation that has sent a message since the order.
     answers: BTreeMap<NodeNo, u16>,
 }
 
@@ -60,17 +60,19 @@ pub(super) struct PeerVersions {
 
 impl PeerVersions {
     /// Notes a message from a program that speaks versions up to `highest`.
-    pub(super) fn on_heard(&mut self, now: Now, life: &OwnLife, sender: &Sender, highest: u16) {
+    pub(super) fn on_heard(&mut self, now: Now, incarnation: &OwnIncarnation, sender: &Sender, highest: u16) {
         if highest >= HIGHEST_VERSION {
             self.old_instances.remove(&sender.peer);
-        } else if life.map().is_none() && self.old_instances.len() < MAX_MEMBERS {
+        } else if incarnation.map().is_none() && self.old_instances.len() < MAX_MEMBERS {
             self.old_instances.insert(sender.peer, highest);
         }
-        let Some(map) = life.map() else { return };
-        let Some(member) = map.life_of(sender.id).filter(|member| member.about.boot == sender.boot) else { return };
+        let Some(map) = incarnation.map() else { return };
+        let Some(member) = map.life_of(sender.id).filter(|member| member.about.boot == sender.boot) else {
+            return;
+        };
         if let Some(choice) = &mut self.sequence {
             choice.on_heard(map, member.no, highest);
-            choice.on_heard(map, life.me(), HIGHEST_VERSION);
+            choice.on_heard(map, incarnation.me(), HIGHEST_VERSION);
         }
         if let Some(round) = &mut self.upgrade {
             round.answers.insert(member.no, highest);
@@ -81,8 +83,8 @@ impl PeerVersions {
     }
 
     /// The first map of the cluster that this node founds.
-    pub(super) fn first_map(&self, life: &OwnLife, new: NewCluster) -> Map {
-        let mut map = Map::create(new.cluster, new.seed, new.shards, new.quorums, life.about().clone());
+    pub(super) fn first_map(&self, incarnation: &OwnIncarnation, new: NewCluster) -> Map {
+        let mut map = Map::create(new.cluster, new.seed, new.shards, new.quorums, incarnation.about().clone());
         (map.epoch, map.next_no) = self.age.unwrap_or((map.epoch, map.next_no));
         map.version = self.old_instances.values().copied().chain(self.first_version).min().unwrap_or(HIGHEST_VERSION);
         map.databases = self.databases.unwrap_or(map.databases);
@@ -96,12 +98,18 @@ impl PeerVersions {
     }
 
     /// Begins an operator's upgrade.
-    pub(super) fn begin_upgrade(&mut self, now: Now, life: &OwnLife, token: u64, out: &mut ControlOutput) {
+    pub(super) fn begin_upgrade(
+        &mut self,
+        now: Now,
+        incarnation: &OwnIncarnation,
+        token: u64,
+        out: &mut ControlOutput,
+    ) {
         if self.upgrade.is_some() {
             let error = super::ProposalError::Failed("this node is upgrading the cluster already".into());
             return out.proposed.push((token, Err(error)));
         }
-        let answers = [(life.me(), HIGHEST_VERSION)].into();
+        let answers = [(incarnation.me(), HIGHEST_VERSION)].into();
         self.upgrade = Some(UpgradeRound { token, ask_at: now.mono, until: now.mono + ANSWER_MS, answers });
     }
 
@@ -114,17 +122,19 @@ impl PeerVersions {
     pub(super) fn on_deadline(
         &mut self,
         now: Now,
-        life: &OwnLife,
+        incarnation: &OwnIncarnation,
         out: &mut ControlOutput,
     ) -> Option<(u64, MapChange)> {
         let mut round = self.upgrade.take_if(|round| round.ask_at <= now.mono)?;
-        let result = match life.map_as_member() {
+        let result = match incarnation.map_as_member() {
             None => Err("this node is not a member of its cluster: ask another one".into()),
             Some(map) if map.version >= HIGHEST_VERSION => Ok(()),
             Some(map) => {
                 let mut silent = map.present().filter(|member| !round.answers.contains_key(&member.no)).peekable();
                 if silent.peek().is_some() && now.mono < round.until {
-                    silent.for_each(|member| life.send(member.about.peer, Body::ClockAsked { sent: now.mono }, out));
+                    silent.for_each(|member| {
+                        incarnation.send(member.about.peer, Body::ClockAsked { sent: now.mono }, out)
+                    });
                     round.ask_at = now.mono + ASK_MS;
                     self.upgrade = Some(round);
                     return None;
@@ -145,18 +155,18 @@ impl PeerVersions {
 
 /// Whether a message shows that the cluster which should admit this node runs at a version that it does not speak. A
 /// sender with an older map than this node's proves nothing: the cluster may have gone on without it.
-pub(super) fn shows_older_cluster(life: &OwnLife, sender: &Sender, highest: u16, body: &Body) -> bool {
-    let is_asked = sender.cluster == life.cluster() || matches!(body, Body::JoinAgain { .. });
+pub(super) fn shows_older_cluster(incarnation: &OwnIncarnation, sender: &Sender, highest: u16, body: &Body) -> bool {
+    let is_asked = sender.cluster == incarnation.cluster() || matches!(body, Body::JoinAgain { .. });
     let is_older = highest < OLDEST_VERSION || matches!(body, Body::Map(bytes) if is_older_map(bytes));
-    is_older && is_asked && sender.no != NodeNo(0) && sender.epoch >= life.epoch()
+    is_older && is_asked && sender.no != NodeNo(0) && sender.epoch >= incarnation.epoch()
 }
 
 /// Checks whether a program that speaks versions up to `highest` may be in a cluster with this node.
 ///
 /// # Errors
 /// The reason, for the log of that program.
-pub(super) fn check_program(life: &OwnLife, highest: u16) -> Result<(), String> {
-    crate::map::check_program(life.map().map_or(OLDEST_VERSION, |map| map.version), highest)
+pub(super) fn check_program(incarnation: &OwnIncarnation, highest: u16) -> Result<(), String> {
+    crate::map::check_program(incarnation.map().map_or(OLDEST_VERSION, |map| map.version), highest)
 }
 
 /// Why the cluster cannot be upgraded after these answers, and what to do.

@@ -1,6 +1,7 @@
 //! The end of a generation: what the primaries report, and the rule of the cut.
 //!
-//! Not here: when they report (`log/shards/era_reports.rs`), and who collects the reports (`control/eras.rs`).
+//! Not here: when they report (`log/shards/generation_reports.rs`), and who collects the reports
+//! (`control/generations.rs`).
 
 use std::collections::BTreeMap;
 

@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use gridkv_engine::Millis;
 use gridkv_engine::hash::{KeyHash, ShardId};
-use gridkv_engine::store::{LentEntry, Store};
+use gridkv_engine::store::{RemoteEntry, Store};
 
 use super::pieces::{PieceRefusal, SequencedRequest, pieces_of};
 use crate::spanning::tickets::TicketName;
@@ -42,7 +42,7 @@ pub struct LoanRemarks {
 #[derive(Clone, Debug)]
 pub struct BorrowedKey {
     /// The key as it is stored, expired or not; or why no request of this batch may use it.
-    pub entry: Result<LentEntry, PieceRefusal>,
+    pub entry: Result<RemoteEntry, PieceRefusal>,
     /// The floor of its shard: it may have left since an older layout.
     pub floor: u64,
     /// See that type.
@@ -67,7 +67,7 @@ pub struct LentRound<'a> {
 #[derive(Clone, Debug, Default)]
 pub struct LentChanges {
     /// Each is for [`Store::take_over`].
-    pub entries: Vec<LentEntry>,
+    pub entries: Vec<RemoteEntry>,
     /// The new [publishers](LoanRemarks::publisher) of keys.
     pub publishers: Vec<(KeyHash, TicketName)>,
 }

@@ -11,7 +11,7 @@
 
 use gridkv_engine::coding::{push_field, take_field, take_numbers, take_u16, take_u32, take_u64};
 use gridkv_engine::hash::{KeyHash, Keyspace, ShardId};
-use gridkv_engine::store::LentEntry;
+use gridkv_engine::store::RemoteEntry;
 
 use super::lent::{BorrowedKey, CoreLoan, KeyWish, LentChanges, LoanOrder, LoanRemarks};
 use super::letters::{BatchOrder, BatchReport, BatchVerdict, HeldWeights, LetterContent, RanPiece, ReportedShards};
@@ -231,7 +231,7 @@ fn read_loan(from: &mut &[u8], keyspace: Keyspace) -> Option<(Vec<u8>, BorrowedK
     let (has_passed, publisher) = (take_byte(from)? != 0, TicketName::read_all(take_field(from)?).next());
     let entry = match refusal {
         // A key that clients cannot name is not read from another node.
-        0 => LentEntry::read_all(take_field(from)?, keyspace, false)
+        0 => RemoteEntry::read_all(take_field(from)?, keyspace, false)
             .and_then(|mut all| all.pop().filter(|entry| entry.key == key))
             .ok_or(PieceRefusal::Unfit),
         why => Err(PieceRefusal::of_byte(why)?),
@@ -248,7 +248,7 @@ fn write_verdict(BatchVerdict { tag, replies, changes }: &BatchVerdict, out: &mu
         push_field(out, reply);
     });
     push_written(out, |out| changes.entries.iter().for_each(|entry| entry.write(out)));
-    for writer in changes.entries.iter().flat_map(LentEntry::writers) {
+    for writer in changes.entries.iter().flat_map(RemoteEntry::writers) {
         out.push(writer.is_some().into());
         if let Some((core, conn)) = writer {
             out.extend(core.to_le_bytes());
@@ -262,9 +262,9 @@ fn write_verdict(BatchVerdict { tag, replies, changes }: &BatchVerdict, out: &mu
 }
 
 /// The entries of a verdict. The writer of each event follows them, for the clients that track with `NOLOOP`.
-fn read_changed(from: &mut &[u8], keyspace: Keyspace) -> Option<Vec<LentEntry>> {
-    let mut entries = LentEntry::read_all(take_field(from)?, keyspace, true)?;
-    for writer in entries.iter_mut().flat_map(LentEntry::writers_mut) {
+fn read_changed(from: &mut &[u8], keyspace: Keyspace) -> Option<Vec<RemoteEntry>> {
+    let mut entries = RemoteEntry::read_all(take_field(from)?, keyspace, true)?;
+    for writer in entries.iter_mut().flat_map(RemoteEntry::writers_mut) {
         if take_byte(from)? != 0 {
             *writer = Some((take_u16(from)?, take_u64(from)?));
         }
@@ -295,7 +295,7 @@ mod tests {
         let (batch, name, mut bytes) =
             (BatchNumber { generation: 1, number: 2 }, TicketName { origin: 3, number: 4 }, vec![]);
         JournalChange::Remove { key: b"key" }.write(&mut bytes);
-        let entries = LentEntry::read_all(&[&bytes[..], &[0]].concat(), KEYSPACE, false).unwrap();
+        let entries = RemoteEntry::read_all(&[&bytes[..], &[0]].concat(), KEYSPACE, false).unwrap();
         let remarks = LoanRemarks { has_passed: true, publisher: Some(name) };
         let loan = |entry| (b"key".to_vec(), BorrowedKey { entry, floor: 5, remarks });
         let loans = vec![loan(Ok(entries[0].clone())), loan(Err(PieceRefusal::Contended))];

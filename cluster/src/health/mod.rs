@@ -1,12 +1,12 @@
 //! Whether a cluster is well: the verdict behind `admin status`, `/readyz`, `/safe-to-restart` and the metrics.
 //!
 //! The map and gossip do not show a full disk, a replica that is behind, or a node that froze a moment ago. So the node
-//! that is asked first asks all members, in a **survey**. Each answers with facts that it has gathered after the
+//! that is asked first asks all members, in a **health poll**. Each answers with facts that it has gathered after the
 //! question. A verdict of `ok` therefore rests on no old news.
 //!
 //! ```text
 //!   cores of a member ──▶ HealthReport ──┐
-//!   cores of another  ──▶ HealthReport ──┼──▶ HealthSurvey ──┐
+//!   cores of another  ──▶ HealthReport ──┼──▶ HealthPoll ────┐
 //!   a third is silent ───────────────────┘                   ├──▶ HealthVerdict
 //!   this node's map, and who is alive ─────▶ ClusterFacts ───┘
 //! ```
@@ -20,7 +20,7 @@
 //! | `verdict` | the state of each shard and of the cluster, and what is wrong with which member |
 //!
 //! A verdict changes nothing in the cluster; the findings of `network` move primaries. Not here: the messages of a
-//! survey (`control/survey.rs`), and the words for an operator (the facade).
+//! health poll (`control/health_poll.rs`), and the words for an operator (the facade).
 
 mod layout;
 mod network;
@@ -33,5 +33,5 @@ mod verdict;
 pub(crate) use network::NetworkJudge;
 pub use network::{Hindrance, NetworkFindings, ProbedLink, Sighting};
 pub use reach::ShardReach;
-pub use report::{BEHIND_MS, CopyBehind, HealthReport, HealthSurvey, NodeFault, STALLED_MS, STUCK_LOCK_MS, StuckLock};
+pub use report::{BEHIND_MS, CopyBehind, HealthPoll, HealthReport, NodeFault, STALLED_MS, STUCK_LOCK_MS, StuckLock};
 pub use verdict::{ClusterFacts, ClusterState, HealthVerdict, MemberTrouble, ShardCondition, ShardCounts};

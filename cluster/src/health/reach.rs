@@ -13,7 +13,7 @@ use crate::quorum::{Level, QuorumStanding, Quorums, Tally};
 pub struct ShardReach<'a> {
     /// The map.
     pub map: &'a Map,
-    /// The lives in reach, with this one.
+    /// The incarnations in reach, with this one.
     pub alive: &'a BTreeSet<NodeNo>,
 }
 

@@ -1,4 +1,4 @@
-//! What a member says about itself and about the replicas of its primaries, and what a survey has brought.
+//! What a member says about itself and about the replicas of its primaries, and what a health poll has brought.
 //!
 //! Each core adds its facts to a report, and the node merges them. A report is empty while all is well. Not here: what
 //! the replicated log adds (`log/health.rs`), and what follows from the reports (`verdict`).
@@ -80,8 +80,8 @@ pub struct HealthReport {
 }
 
 impl HealthReport {
-    /// What a store of the life `me` has to report. `refused_for`: its node has lately refused a write, and that node's
-    /// memory sets the limit.
+    /// What a store of the incarnation `me` has to report. `refused_for`: its node has lately refused a write, and that
+    /// node's memory sets the limit.
     pub fn of_store(wall: Millis, me: NodeNo, store: &mut Store, refused_for: Option<NodeNo>) -> HealthReport {
         let mut report = HealthReport::default();
         report.add_fault(NodeFault::DiskFull, store.budget().is_disk_full());
@@ -133,8 +133,8 @@ fn insert<T: Ord>(sorted: &mut Vec<T>, item: T) {
 
 /// The result of asking the members. The default is that of asking nobody.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct HealthSurvey {
-    /// What each has said. The report of a program that knows no surveys is empty.
+pub struct HealthPoll {
+    /// What each has said. The report of a program that knows no health polls is empty.
     pub reports: BTreeMap<NodeNo, HealthReport>,
     /// Those that were asked, and have not answered in time.
     pub silent: BTreeSet<NodeNo>,

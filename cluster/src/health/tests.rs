@@ -22,14 +22,14 @@ fn judged(reports: &[(u16, HealthReport)], silent: &[u16]) -> HealthVerdict {
     for placement in &mut map.placements {
         placement.replicas = alive.iter().map(|&node| Replica { node, filling: false }).collect();
     }
-    let survey = HealthSurvey {
+    let health_poll = HealthPoll {
         reports: reports.iter().map(|(from, report)| (NodeNo(*from), report.clone())).collect(),
         silent: silent.iter().copied().map(NodeNo).collect(),
     };
     let reach = ShardReach { map: &map, alive: &alive };
     HealthVerdict::of(
         ClusterFacts { me: ME, reach, is_isolated: false, is_quarantined: false, network: &NetworkFindings::default() },
-        &survey,
+        &health_poll,
     )
 }
 

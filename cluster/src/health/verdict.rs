@@ -9,14 +9,14 @@ use gridkv_engine::Millis;
 
 use super::network::NetworkFindings;
 use super::reach::ShardReach;
-use super::report::{HealthSurvey, NodeFault, StuckLock};
+use super::report::{HealthPoll, NodeFault, StuckLock};
 use crate::ids::NodeNo;
 use crate::map::Stage;
 
 /// What a node knows without asking.
 #[derive(Clone, Copy, Debug)]
 pub struct ClusterFacts<'a> {
-    /// Its life; 0 before it is admitted.
+    /// Its incarnation; 0 before it is admitted.
     pub me: NodeNo,
     /// Its map, and who is alive.
     pub reach: ShardReach<'a>,
@@ -198,20 +198,22 @@ pub struct HealthVerdict {
 
 impl HealthVerdict {
     /// Judges a cluster.
-    pub fn of(facts: ClusterFacts<'_>, survey: &HealthSurvey) -> HealthVerdict {
+    pub fn of(facts: ClusterFacts<'_>, health_poll: &HealthPoll) -> HealthVerdict {
         let ShardReach { map, alive } = facts.reach;
         // This node's own cores may be slow to report, but it is there.
         let answering: BTreeSet<NodeNo> =
-            alive.iter().copied().filter(|no| *no == facts.me || !survey.silent.contains(no)).collect();
+            alive.iter().copied().filter(|no| *no == facts.me || !health_poll.silent.contains(no)).collect();
         let reach = ShardReach { map, alive: &answering };
-        let behind = copies_behind(reach, survey);
-        let mut stalled: BTreeSet<u16> = survey.reports.values().flat_map(|report| &report.stalled).copied().collect();
+        let behind = copies_behind(reach, health_poll);
+        let mut stalled: BTreeSet<u16> =
+            health_poll.reports.values().flat_map(|report| &report.stalled).copied().collect();
         stalled.extend(facts.shards_behind_broken_links());
         let (conditions, shards) = judge_shards(reach, &behind, &stalled);
-        let troubles = troubles(facts, survey, &behind);
+        let troubles = troubles(facts, health_poll, &behind);
         let has = |test: fn(MemberTrouble) -> bool| troubles.iter().any(|(trouble, _)| test(*trouble));
         let copies = usize::from(map.quorums.n).min(map.present().count());
-        let mut stuck_locks = Vec::from_iter(survey.reports.values().flat_map(|report| &report.stuck_locks).copied());
+        let mut stuck_locks =
+            Vec::from_iter(health_poll.reports.values().flat_map(|report| &report.stuck_locks).copied());
         stuck_locks.retain(|lock| usize::from(lock.shard.max(lock.anchor)) < map.placements.len());
         stuck_locks.sort_by_key(|lock| std::cmp::Reverse(lock.ms));
         let state = match () {
@@ -232,7 +234,7 @@ impl HealthVerdict {
         let is_only_slow = matches!(state, ClusterState::Ok | ClusterState::TooFewNodes)
             && has(|trouble| matches!(trouble, MemberTrouble::Slow { .. } | MemberTrouble::LossyLink { .. }));
         let state = if is_only_slow { ClusterState::Degraded } else { state };
-        let is_settling = survey.reports.values().any(|report| report.is_settling);
+        let is_settling = health_poll.reports.values().any(|report| report.is_settling);
         HealthVerdict { state, conditions, shards, troubles, is_settling, is_only_slow, stuck_locks }
     }
 
@@ -255,9 +257,9 @@ impl HealthVerdict {
 }
 
 /// The longest lag of each complete copy in reach that some report names, by shard and node.
-fn copies_behind(reach: ShardReach<'_>, survey: &HealthSurvey) -> BTreeMap<(u16, NodeNo), Millis> {
+fn copies_behind(reach: ShardReach<'_>, health_poll: &HealthPoll) -> BTreeMap<(u16, NodeNo), Millis> {
     let mut behind = BTreeMap::new();
-    for copy in survey.reports.values().flat_map(|report| &report.behind) {
+    for copy in health_poll.reports.values().flat_map(|report| &report.behind) {
         let replicas = reach.map.placements.get(usize::from(copy.shard)).map_or(&[][..], |it| &it.replicas);
         if reach.alive.contains(&copy.node) && replicas.iter().any(|it| it.node == copy.node && !it.filling) {
             let ms = behind.entry((copy.shard, copy.node)).or_default();
@@ -306,17 +308,17 @@ fn judge_shards(
 
 fn troubles(
     ClusterFacts { me, reach, network, .. }: ClusterFacts<'_>,
-    survey: &HealthSurvey,
+    health_poll: &HealthPoll,
     behind: &BTreeMap<(u16, NodeNo), Millis>,
 ) -> Vec<(MemberTrouble, NodeNo)> {
-    let silent = survey.silent.iter().filter(|&&node| !network.is_broken(me, node));
+    let silent = health_poll.silent.iter().filter(|&&node| !network.is_broken(me, node));
     let mut found: BTreeSet<_> = silent.map(|&node| (MemberTrouble::Silent, node)).collect();
     // Of a link of its own, only this node is in reach.
     let links = network.broken.iter().map(|&(one, other)| if other == me { (other, one) } else { (one, other) });
     found.extend(links.map(|(node, to)| (MemberTrouble::BrokenLink { to }, node)));
     found.extend(network.lossy.difference(&network.broken).map(|&(node, to)| (MemberTrouble::LossyLink { to }, node)));
     found.extend(network.slow.iter().map(|(&node, &ms)| (MemberTrouble::Slow { ms }, node)));
-    for (&from, report) in &survey.reports {
+    for (&from, report) in &health_poll.reports {
         found.extend(report.faults.iter().map(|&fault| (MemberTrouble::Fault(fault), from)));
         found.extend(report.full_memory.iter().map(|&node| (MemberTrouble::MemoryFull, node)));
     }

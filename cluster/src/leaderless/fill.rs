@@ -194,7 +194,7 @@ impl Fill {
         let me = cx.view.me;
         self.bits = cx.view.keyspace().shards.bits();
         if me == NodeNo(0) && cx.view.map.is_on_disk() {
-            // Between two lives. The next one inherits the copies.
+            // Between two incarnations. The next one inherits the copies.
             return self.shards.clear();
         }
         for shard in cx.view.owned.clone().map(ShardId) {

@@ -4,8 +4,8 @@
 //! repair has less to find. It counts toward no quorum and acknowledges nothing, and losing it loses nothing: repair
 //! finds the difference. So hints are bounded in bytes and in age, in memory only, and dropped without mercy.
 //!
-//! They are addressed to a *life*: a node that comes back without its memory has another number and is filled, not
-//! hinted.
+//! They are addressed to an *incarnation*: a node that comes back without its memory has another number and is filled,
+//! not hinted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -65,7 +65,7 @@ pub struct HintStats {
     pub kept: u64,
     /// Delivered.
     pub delivered: u64,
-    /// Dropped: too old, no room, or the replica's life is over.
+    /// Dropped: too old, no room, or the replica's incarnation is over.
     pub dropped: u64,
     /// Waiting now.
     pub waiting: u64,
@@ -199,7 +199,7 @@ impl Hints {
         }
     }
 
-    /// Drops what is too old, and what is for a life that holds the shard no more.
+    /// Drops what is too old, and what is for an incarnation that holds the shard no more.
     fn forget(&mut self, cx: &Deliver<'_, '_>) {
         let (oldest, stats, bytes, dirty) =
             (cx.now.mono.saturating_sub(self.limits.age_ms), &mut self.stats, &mut self.bytes, &mut self.dirty);

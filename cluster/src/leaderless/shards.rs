@@ -533,7 +533,7 @@ impl Shards {
         }
     }
 
-    /// This core adopts a map. `me` is this node's present life.
+    /// This core adopts a map. `me` is this node's present incarnation.
     pub fn on_map(&mut self, now: Now, store: &mut Store, map: Arc<Map>, me: NodeNo, out: &mut Outbox) {
         if map.epoch <= self.view.map.epoch && self.view.me == me {
             return;

@@ -66,7 +66,7 @@ impl Primary {
         }
         let mut pieces = pieces_of(request.bytes);
         let way = match (pieces.next(), pieces.next()) {
-            (Some((_, only)), None) if runner.needs_loans(cx.store, only) => SequencedWay::OnLoan,
+            (Some((_, only)), None) if runner.needs_remote_reads(cx.store, only) => SequencedWay::OnLoan,
             // It may find keys whose primaries are on other nodes.
             (Some((_, only)), None) if runner.may_take_long(only) && cx.core.watermark.is_spread => {
                 SequencedWay::OnLoan

@@ -212,7 +212,7 @@ pub trait RequestRunner {
     }
 
     /// Whether the only piece of such a request goes to [`RequestRunner::run_lent`] instead.
-    fn needs_loans(&mut self, _store: &mut Store, _piece: &[u8]) -> bool {
+    fn needs_remote_reads(&mut self, _store: &mut Store, _piece: &[u8]) -> bool {
         false
     }
 
@@ -431,7 +431,7 @@ pub struct ReplicationStats {
     pub lost_commits: u64,
     /// Values on disk that could not be read, and were fetched from another replica.
     pub damaged_values: u64,
-    /// Copies from disk that another life than the last one had left.
+    /// Copies from disk that another incarnation than the last one had left.
     pub old_copies: u64,
     /// Copies from disk that may have lost their end, old ones too.
     pub short_copies: u64,
@@ -503,7 +503,8 @@ pub struct CopyState {
     pub is_whole: bool,
     /// Whether this is a primary that runs requests.
     pub is_serving: bool,
-    /// Whether an earlier life has left it, and it has not caught up. `commit` is then only the last record it shows.
+    /// Whether an earlier incarnation has left it, and it has not caught up. `commit` is then only the last record it
+    /// shows.
     pub is_returning: bool,
     /// The generation and the number of the last batch of which it has committed a part.
     pub last_batch: (u64, u64),

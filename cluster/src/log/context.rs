@@ -96,7 +96,7 @@ impl LogUsage {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct NoteWriter {
     pub(super) cluster: u64,
-    pub(super) life: NodeNo,
+    pub(super) incarnation: NodeNo,
     /// Whether output waits for a sync.
     pub(super) syncs_always: bool,
 }

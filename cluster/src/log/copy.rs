@@ -41,7 +41,7 @@ pub(super) struct ShardCopy {
     pub(super) returned: Option<Box<ReturnedCopy>>,
     pub(super) log: RecordLog,
     // The usual request needs none of the following.
-    /// The end of its log when it ceased to be `returned`. Its former life may have shown records up to there.
+    /// The end of its log when it ceased to be `returned`. Its former incarnation may have shown records up to there.
     pub(super) caught_up_at: u64,
     /// The end of the tail that the journal has last got. With [advances](super::advance) it is beyond the log's end.
     pub(super) noted: LogPosition,

@@ -66,8 +66,8 @@ impl<R: RequestRunner> RequestRunner for InternalRunner<'_, R> {
         self.runner.run_piece(run, limit, used, reply)
     }
 
-    fn needs_loans(&mut self, store: &mut Store, piece: &[u8]) -> bool {
-        self.runner.needs_loans(store, piece)
+    fn needs_remote_reads(&mut self, store: &mut Store, piece: &[u8]) -> bool {
+        self.runner.needs_remote_reads(store, piece)
     }
 
     fn look_at_loan(&mut self, run: RequestRun<'_>, key: &[u8]) -> LoanRemarks {

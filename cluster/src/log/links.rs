@@ -35,7 +35,8 @@ const CLOSED_MS: Millis = 60;
 /// A core asks a peer for an echo that is silent for so long, and is held up from the second time on.
 const ASK_MS: Millis = 120;
 const HELD_UP_MS: Millis = 250;
-/// How long the link to a life that has left is kept: longer than the driver sends it answers for its last clients.
+/// How long the link to an incarnation that has left is kept: longer than the driver sends it answers for its last
+/// clients.
 const KEPT_LINK_MS: Millis = 2500;
 /// A batch with more bytes is sent as several messages.
 const MESSAGE_BYTES: usize = 256 << 10;
@@ -125,8 +126,8 @@ impl DiskReport {
 #[derive(Clone, Debug, Default)]
 pub(super) struct CoreLink {
     pub(super) node: NodeNo,
-    /// Which life that is. A later one with the same number gets a new link.
-    life: (u128, u64),
+    /// Which incarnation that is. A later one with the same number gets a new link.
+    incarnation: (u128, u64),
     /// Its number, and that of its node's cores.
     core: (u16, u16),
     /// The first shard that it shares with this core.
@@ -196,7 +197,7 @@ pub(super) struct CoreLink {
     /// The round and the bytes that it had echoed at the last tick, and for how long it has echoed no more.
     last_echo: ((u64, u64), Millis),
     closed_at: Option<Millis>,
-    /// Set when its life has ended.
+    /// Set when its incarnation has ended.
     gone_at: Option<Millis>,
 }
 
@@ -421,7 +422,7 @@ impl CoreLinks {
         Some(LinkIndex(first as u32 + u32::from(self.shards.core_of(shard, cores) - core)))
     }
 
-    /// Forgets all links: this node has begun another life.
+    /// Forgets all links: this node has begun another incarnation.
     pub(super) fn clear(&mut self) {
         self.note_used_items();
         self.links.clear();
@@ -438,7 +439,7 @@ impl CoreLinks {
         self.note_used_items();
         self.links.retain_mut(|link| {
             let member = view.map.member(link.node);
-            if member.is_some_and(|member| life_of(member) != link.life) {
+            if member.is_some_and(|member| life_of(member) != link.incarnation) {
                 return false;
             }
             let is_present = member.is_some_and(|member| !member.is_over());
@@ -451,10 +452,10 @@ impl CoreLinks {
             let core_of = |shard| self.shards.core_of(ShardId(shard), member.about.cores);
             for core in core_of(view.owned.start)..=core_of(view.owned.end - 1) {
                 let shard = view.owned.clone().find(|&shard| core_of(shard) >= core).unwrap_or(view.owned.start);
-                let (node, life, core) = (member.no, life_of(member), (core, member.about.cores));
+                let (node, incarnation, core) = (member.no, life_of(member), (core, member.about.cores));
                 let (first_item, outgoing) = (self.unused_item, OutgoingStream::beginning_at(self.unused_item));
                 let new = CoreLink { first_item, outgoing, told_room: i64::MAX, ..CoreLink::default() };
-                added.push(CoreLink { node, life, core, shard, ..new });
+                added.push(CoreLink { node, incarnation, core, shard, ..new });
             }
         }
         self.links.append(&mut added);

@@ -1,7 +1,7 @@
 //! What a copy notes in its core's journal, so that the next start knows where the store stands in the log.
 //!
 //! ```text
-//!   State   1 flags | cluster life base epoch applied claim sure origins_len | origins | the records after `base`
+//!   State   1 flags | cluster incarnation base epoch applied claim sure origins_len | origins | records after `base`
 //!   Tail    2 0     | the index before them | records that the store does not show yet
 //!   Record  3 0     | index - commit:u32 | a record that the store now shows; its changes follow as the journal's own
 //!   Closed  4 0     the node has stopped cleanly
@@ -67,7 +67,7 @@ impl NoteWriter {
         let (claim, sure) = (claim.unwrap_or_default(), copy.sure_commit());
         let words: [u64; STATE_WORDS] = [
             self.cluster,
-            self.life.0.into(),
+            self.incarnation.0.into(),
             base.term,
             base.index,
             log.epoch,

@@ -22,7 +22,7 @@ pub(super) const MAX_ID: u64 = (1 << 56) - 1;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(super) enum RecordKind {
-    /// The request `id` of the life `origin`. The note is its reply.
+    /// The request `id` of the incarnation `origin`. The note is its reply.
     Request = 1,
     /// The same, with a reply that is too long to keep.
     LongRequest = 2,

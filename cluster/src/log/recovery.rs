@@ -1,4 +1,4 @@
-//! Reads the notes of a core's journal at a start, and makes of them the copies that its last life has left.
+//! Reads the notes of a core's journal at a start, and makes of them the copies that its last incarnation has left.
 //!
 //! The store gets the changes between the notes, except those that are `withheld`. The records since the last snapshot
 //! become the backlog again, as far as its bound allows. So replicas that stopped together even out by records, not by
@@ -68,8 +68,8 @@ impl NotedCopy {
         } else {
             self.log = RecordLog::after(base, origins, word(4));
         }
-        let (cluster, life) = (word(0), NodeNo(word(1) as u16));
-        self.writer = NoteWriter { cluster, life, syncs_always: flags & SYNCS_ALWAYS != 0 };
+        let (cluster, incarnation) = (word(0), NodeNo(word(1) as u16));
+        self.writer = NoteWriter { cluster, incarnation, syncs_always: flags & SYNCS_ALWAYS != 0 };
         (self.applied, self.claim, self.sure) = (word(5), claim, position(8));
         self.worth = CopyWorth::from_bits(flags >> WORTH_SHIFT);
         self.push_all(records)?;
@@ -142,14 +142,14 @@ impl NotedCopy {
             (_, false, _) => CopyWorth::Short,
         };
         self.log.commit_until(self.applied);
-        let (worth, life, shown) = (self.worth.max(by_its_end), self.writer.life, self.applied);
+        let (worth, incarnation, shown) = (self.worth.max(by_its_end), self.writer.incarnation, self.applied);
         ShardCopy {
             caught_up_at: 0,
             noted: self.log.last(),
             advances: Default::default(),
             applied: self.applied,
             sync: self.claim.map(|claim| FullSync::new(store, shard, claim, false)),
-            returned: Some(Box::new(ReturnedCopy { worth, life, epoch: 0, sure: self.sure, shown })),
+            returned: Some(Box::new(ReturnedCopy { worth, incarnation, epoch: 0, sure: self.sure, shown })),
             log: self.log,
             rehearsal: None,
         }
@@ -170,7 +170,7 @@ pub struct LogRecovery {
 
 impl LogRecovery {
     /// For a core that owns these shards. `cluster` is the one with the log that its node remembers, or 0.
-    /// `syncs_always` says whether the output of this life waits for a sync.
+    /// `syncs_always` says whether the output of this incarnation waits for a sync.
     pub fn new(owned: Range<u16>, cluster: u64, syncs_always: bool, backlog_bytes: usize) -> LogRecovery {
         let (shard_bytes, shards) = (backlog_bytes / owned.len().max(1), vec![None; owned.len()]);
         LogRecovery {
@@ -251,7 +251,7 @@ impl LogRecovery {
                     if let Some(copy) = place.as_mut().filter(|_| !self.planted.has(Bug::StartShowsOpenParts)) {
                         copy.take_back(store, shard, self.is_torn)?;
                     }
-                    // The file no longer shows it, and this life may end before its first `State`.
+                    // The file no longer shows it, and this incarnation may end before its first `State`.
                     if self.is_torn {
                         note(store, shard, &[&[TORN, 0]], &[]);
                     }
@@ -345,7 +345,7 @@ mod tests {
     }
 
     fn writer(syncs_always: bool) -> NoteWriter {
-        NoteWriter { cluster: 7, life: NodeNo(4), syncs_always }
+        NoteWriter { cluster: 7, incarnation: NodeNo(4), syncs_always }
     }
 
     #[test]
@@ -371,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_is_worth_what_its_last_life_can_prove() {
+    fn a_copy_is_worth_what_its_last_incarnation_can_prove() {
         use CopyWorth::{Intact, Short, Torn};
         for (syncs_always, is_closed, is_torn, worth) in [
             (true, false, false, Intact),

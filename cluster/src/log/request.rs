@@ -206,8 +206,8 @@ impl OwnRequest {
         }
     }
 
-    /// This life has ended, and with it the meaning of its ids.
-    pub(super) fn on_life_over(&mut self) {
+    /// This incarnation has ended, and with it the meaning of its ids.
+    pub(super) fn on_incarnation_over(&mut self) {
         if !matches!(self.progress, RequestProgress::Ended(_)) {
             self.progress = RequestProgress::Ended(Err(self.error(Failure::NotAdmitted)));
         }

@@ -140,10 +140,10 @@ impl RequestTable {
         self.last_writes[usize::from(shard.0 - self.first_shard)]
     }
 
-    /// This life has ended, and with it the meaning of its ids.
-    pub(super) fn on_life_over(&mut self, shard: ShardId) {
+    /// This incarnation has ended, and with it the meaning of its ids.
+    pub(super) fn on_incarnation_over(&mut self, shard: ShardId) {
         self.last_writes[usize::from(shard.0 - self.first_shard)] = self.last_write(shard).min(1);
-        self.for_each(shard, OwnRequest::on_life_over);
+        self.for_each(shard, OwnRequest::on_incarnation_over);
     }
 
     /// Calls `each` with the requests of a shard.

@@ -59,10 +59,10 @@ impl OwnRequests {
         self.barriers = Default::default();
     }
 
-    /// This life has ended, and with it the meaning of its ids.
-    pub(super) fn on_life_over(&mut self, table: &mut RequestTable, shard: ShardId) {
+    /// This incarnation has ended, and with it the meaning of its ids.
+    pub(super) fn on_incarnation_over(&mut self, table: &mut RequestTable, shard: ShardId) {
         self.barriers = Default::default();
-        table.on_life_over(shard);
+        table.on_incarnation_over(shard);
     }
 
     /// Returns whether a request is held, or has been there since the last tick.

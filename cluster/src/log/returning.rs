@@ -1,9 +1,10 @@
-//! How a copy that an earlier life of its node has left gets its [worth](super::worth), and becomes current again.
+//! How a copy that an earlier incarnation of its node has left gets its [worth](super::worth), and becomes current
+//! again.
 //!
 //! A former primary's store shows its tail, and the undo is gone. So a returned copy treats all that it shows as
 //! committed, and gets a full sync if the log has gone another way. It tells nobody of that commit, and answers no read
-//! alone. It is *current* again when it has the first record of a shard epoch of this life: all that it ever confirmed
-//! and that was committed comes before. It answers reads alone once it has also applied that record.
+//! alone. It is *current* again when it has the first record of a shard epoch of this incarnation: all that it ever
+//! confirmed and that was committed comes before. It answers reads alone once it has also applied that record.
 //!
 //! Not here: what a promotion does if too few count (`promotion`).
 
@@ -47,31 +48,36 @@ impl ShardCopy {
         self.returned.is_none().then_some(&self.log)
     }
 
-    /// The life has ended, and the process goes on.
-    pub(super) fn on_life_over(&mut self, life: NodeNo) {
+    /// The incarnation has ended, and the process goes on.
+    pub(super) fn on_incarnation_over(&mut self, incarnation: NodeNo) {
         let (worth, sure) = (self.worth().max(CopyWorth::Intact), self.sure_commit());
-        self.returned = Some(Box::new(ReturnedCopy { worth, life, epoch: 0, sure, shown: self.log.commit() }));
+        self.returned = Some(Box::new(ReturnedCopy { worth, incarnation, epoch: 0, sure, shown: self.log.commit() }));
     }
 
-    /// A new life adopts its first map.
-    pub(super) fn on_new_life(&mut self, cx: &mut ShardContext<'_>) {
+    /// A new incarnation adopts its first map.
+    pub(super) fn on_new_incarnation(&mut self, cx: &mut ShardContext<'_>) {
         let is_abandoned = cx.view.map.lineage.has_abandoned(self.log.last().term);
         if self.log.last().term > cx.placement().term() {
             // The voters have lost the map of that term. The primary must still hear what was committed in it.
             let (worth, sure) = (CopyWorth::Short, self.sure_commit());
-            let returned = Some(Box::new(ReturnedCopy { worth, life: NodeNo(0), epoch: 0, sure, shown: 0 }));
+            let returned = Some(Box::new(ReturnedCopy { worth, incarnation: NodeNo(0), epoch: 0, sure, shown: 0 }));
             *self = ShardCopy { returned, ..ShardCopy::default() };
         }
-        let former = cx.view.map.returns.former_life(cx.view.me);
+        let former = cx.view.map.returns.former_incarnation(cx.view.me);
         if former.is_none() && self.log.is_void() {
             self.returned = None;
             return;
         }
-        let nothing =
-            ReturnedCopy { worth: CopyWorth::Short, life: NodeNo(0), epoch: 0, sure: LogPosition::default(), shown: 0 };
+        let nothing = ReturnedCopy {
+            worth: CopyWorth::Short,
+            incarnation: NodeNo(0),
+            epoch: 0,
+            sure: LogPosition::default(),
+            shown: 0,
+        };
         let returned = self.returned.get_or_insert_with(|| Box::new(nothing));
         returned.epoch = cx.placement().epoch;
-        let is_old = former != Some(returned.life) && !cx.core.planted.has(Bug::OldDirectoryCounts);
+        let is_old = former != Some(returned.incarnation) && !cx.core.planted.has(Bug::OldDirectoryCounts);
         if is_old {
             returned.worth = CopyWorth::Short;
         }
@@ -90,9 +96,9 @@ impl ShardCopy {
     pub(super) fn on_new_base(&mut self, cx: &ShardContext<'_>) {
         let base = self.log.committed();
         if cx.core.disk.is_some() && base.term < cx.term {
-            let (worth, life, sure) = (self.worth().max(CopyWorth::Intact), cx.view.me, LogPosition::default());
+            let (worth, incarnation, sure) = (self.worth().max(CopyWorth::Intact), cx.view.me, LogPosition::default());
             let epoch = self.returned.as_ref().map_or(0, |returned| returned.epoch);
-            self.returned = Some(Box::new(ReturnedCopy { worth, life, epoch, sure, shown: base.index }));
+            self.returned = Some(Box::new(ReturnedCopy { worth, incarnation, epoch, sure, shown: base.index }));
         } else if let Some(returned) = &mut self.returned {
             returned.shown = 0;
         }
@@ -109,11 +115,12 @@ impl ShardCopy {
     /// The map has counted a loss. If the shard `has_waited` out its patience, the copy counts as it is. Otherwise a
     /// short or void one counts as a torn one: the replica with the best log may fall silent before it is fetched.
     pub(super) fn on_loss(&mut self, cx: &ShardContext<'_>, has_waited: bool) {
-        let (placement, life) = (cx.placement(), cx.view.me);
+        let (placement, incarnation) = (cx.placement(), cx.view.me);
         let worth = if has_waited { CopyWorth::Intact } else { CopyWorth::Torn };
-        if cx.core.disk.is_some() && self.log.is_void() && placement.names(life) && placement.replicas.len() > 1 {
+        if cx.core.disk.is_some() && self.log.is_void() && placement.names(incarnation) && placement.replicas.len() > 1
+        {
             let (epoch, sure) = (placement.epoch, LogPosition::default());
-            self.returned = Some(Box::new(ReturnedCopy { worth, life, epoch, sure, shown: 0 }));
+            self.returned = Some(Box::new(ReturnedCopy { worth, incarnation, epoch, sure, shown: 0 }));
         } else if let Some(returned) = &mut self.returned {
             returned.worth = returned.worth.min(worth);
         }

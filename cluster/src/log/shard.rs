@@ -64,7 +64,7 @@ pub(super) struct SectionSource {
 #[derive(Clone, Debug)]
 #[repr(C, align(64))]
 pub(super) struct LoggedShard {
-    /// When this life has adopted the term.
+    /// When this incarnation has adopted the term.
     pub(super) term_began: Millis,
     /// The shard epoch whose next step it has reported as possible.
     pub(super) filled_epoch: u64,
@@ -237,7 +237,7 @@ impl LoggedShard {
         table.for_each(self.id, |request| request.on_role(lasting, commit));
     }
 
-    /// This node's life has ended, or its copy has left the set.
+    /// This node's incarnation has ended, or its copy has left the set.
     pub(super) fn drop_copy(&mut self, cx: &mut ShardContext<'_>, table: &mut RequestTable) {
         self.end_role(cx, table);
         self.copy = ShardCopy::default();
@@ -246,21 +246,21 @@ impl LoggedShard {
         self.copy.note_state(cx.store, cx.core, self.id);
     }
 
-    /// This node's life has ended. On disk its copy waits for the next one.
-    pub(super) fn on_life_over(&mut self, cx: &mut ShardContext<'_>, table: &mut RequestTable) {
+    /// This node's incarnation has ended. On disk its copy waits for the next one.
+    pub(super) fn on_incarnation_over(&mut self, cx: &mut ShardContext<'_>, table: &mut RequestTable) {
         if cx.core.disk.is_some() {
             self.end_role(cx, table);
-            self.copy.on_life_over(cx.view.me);
+            self.copy.on_incarnation_over(cx.view.me);
         } else {
             self.drop_copy(cx, table);
         }
-        self.requests.on_life_over(table, self.id);
+        self.requests.on_incarnation_over(table, self.id);
     }
 
-    /// A life on disk begins. Call it before [`LoggedShard::on_map`].
-    pub(super) fn on_new_life(&mut self, cx: &mut ShardContext<'_>) {
+    /// An incarnation on disk begins. Call it before [`LoggedShard::on_map`].
+    pub(super) fn on_new_incarnation(&mut self, cx: &mut ShardContext<'_>) {
         (self.losses, self.term_began) = (cx.placement().losses, cx.now.mono);
-        self.copy.on_new_life(cx);
+        self.copy.on_new_incarnation(cx);
         self.copy.note_state(cx.store, cx.core, self.id);
     }
 

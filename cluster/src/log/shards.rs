@@ -79,7 +79,7 @@ pub struct LogShards {
     copy_news: u64,
     /// A buffer for the records of a receipt.
     confirmed: Vec<SentRecord>,
-    /// The ids of this life's requests follow the first one.
+    /// The ids of this incarnation's requests follow the first one.
     first_id: u64,
     /// The usage when it was last looked at for freed room.
     usage_seen: LogUsage,
@@ -313,7 +313,7 @@ impl LogShards {
         let deadline = now.mono + self.core.limits.timeout_ms;
         let id = self.requests.add(shard, |id| OwnRequest::new(id | sequence, &request, bytes, deadline));
         if self.view.me == NodeNo(0) {
-            self.shards[at].requests.on_life_over(&mut self.requests, shard);
+            self.shards[at].requests.on_incarnation_over(&mut self.requests, shard);
         }
         self.attended.push_back((id, request.hash));
         if request.kind != RequestKind::Read {
@@ -323,7 +323,7 @@ impl LogShards {
         self.is_busy = true;
     }
 
-    /// This core adopts a map. `me` is this node's present life.
+    /// This core adopts a map. `me` is this node's present incarnation.
     pub fn on_map(&mut self, now: Now, store: &mut Store, map: Arc<Map>, me: NodeNo, out: &mut Outbox) {
         if map.epoch <= self.view.map.epoch && self.view.me == me && self.shards[0].term > 0 {
             return;
@@ -345,17 +345,19 @@ impl LogShards {
         if self.view.me != me && self.view.me != NodeNo(0) {
             for at in 0..self.shards.len() {
                 let (shard, mut cx) = lend!(self, at, now, store, out);
-                shard.on_life_over(&mut cx, &mut self.requests);
+                shard.on_incarnation_over(&mut cx, &mut self.requests);
             }
             self.core.links.clear();
         }
-        // A life that gossip has expelled may be named by a later map, and must count on.
-        let first_id = map.member(me).map_or(self.first_id, |life| first_id(&life.about, self.core.planted));
+        // An incarnation that gossip has expelled may be named by a later map, and must count on.
+        let first_id =
+            map.member(me).map_or(self.first_id, |incarnation| first_id(&incarnation.about, self.core.planted));
         if first_id != self.first_id {
             (self.first_id, self.requests.last_id) = (first_id, first_id);
         }
         let writer = self.core.disk.as_mut().filter(|_| self.view.me != me && me != NodeNo(0));
-        let is_new_life = writer.map(|writer| (writer.cluster, writer.life) = (map.cluster, me)).is_some();
+        let is_new_incarnation =
+            writer.map(|writer| (writer.cluster, writer.incarnation) = (map.cluster, me)).is_some();
         let has_lost = map.has_lost_since(&self.view.map);
         if self.view.owned.clone().map(ShardId).any(|it| map.placement(it).epoch != self.view.map.placement(it).epoch) {
             store.doubt_reads(now.wall);
@@ -379,8 +381,8 @@ impl LogShards {
         for at in 0..self.shards.len() {
             let (shard, mut cx) = lend!(self, at, now, store, out);
             cx.term = cx.placement().term();
-            if is_new_life {
-                shard.on_new_life(&mut cx);
+            if is_new_incarnation {
+                shard.on_new_incarnation(&mut cx);
             }
             shard.on_map(&mut cx, &mut self.requests);
             if has_lost {
@@ -400,7 +402,7 @@ impl LogShards {
         self.mark_all();
     }
 
-    /// The reachable lives have changed.
+    /// The reachable incarnations have changed.
     pub fn on_alive(&mut self, now: Now, store: &mut Store, alive: BTreeSet<NodeNo>, out: &mut Outbox) {
         (self.view.alive, self.is_busy) = (alive, true);
         self.copy_news += 1;
@@ -805,7 +807,7 @@ impl LogShards {
     pub fn invariants(&self) {
         self.shards.iter().for_each(LoggedShard::invariants);
         self.requests.invariants();
-        assert!(self.core.batch.held.is_empty() || self.core.watermark.is_open(), "an era takes its batch along");
+        assert!(self.core.batch.held.is_empty() || self.core.watermark.is_open(), "a generation takes its batch along");
         self.core.hot.invariants(&self.core.limits);
         assert_eq!(self.due.len(), self.shards.iter().filter(|shard| shard.is_due).count(), "a shard is due once");
     }

@@ -91,7 +91,7 @@ fn put<const N: usize>(to: &mut Vec<u8>, words: [u64; N]) {
 /// What a message says about its link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct BatchHead {
-    /// The life that it is for. Another one may have its address by now.
+    /// The incarnation that it is for. Another one may have its address by now.
     pub(super) to: NodeNo,
     /// A shard that both cores own.
     pub(super) shard: ShardId,
@@ -764,9 +764,9 @@ impl<'a> LogSection<'a> {
     }
 }
 
-/// The payload of a `Restart`: the highest forgotten life, then a life and an id for each origin. Each of them is
-/// a pair of words. In a log that has had parts, two pairs without a life follow: the last batch's generation and
-/// number.
+/// The payload of a `Restart`: the highest forgotten incarnation, then an incarnation and an id for each origin. Each
+/// of them is a pair of words. In a log that has had parts, two pairs without an incarnation follow: the last batch's
+/// generation and number.
 pub(super) fn pack_origins(origins: &OriginTable) -> Vec<u8> {
     let mut bytes = Vec::new();
     for &(origin, id) in std::iter::once(&(origins.forgotten, 0)).chain(&origins.last) {

@@ -1,6 +1,6 @@
-//! What a copy is worth that an earlier life of its node has left.
+//! What a copy is worth that an earlier incarnation of its node has left.
 //!
-//! | worth | its last life | in a promotion |
+//! | worth | its last incarnation | in a promotion |
 //! |---|---|---|
 //! | intact | stopped cleanly, or synced before each answer | counts |
 //! | torn | synced before each answer, and the end of its file is unreadable | counts if all replicas have answered |
@@ -32,9 +32,9 @@ impl CopyWorth {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ReturnedCopy {
     pub(super) worth: CopyWorth,
-    /// The life that has left it.
-    pub(super) life: NodeNo,
-    /// The shard epoch in which this life has got it.
+    /// The incarnation that has left it.
+    pub(super) incarnation: NodeNo,
+    /// The shard epoch in which this incarnation has got it.
     pub(super) epoch: u64,
     /// The last record that is known to be committed, and the last one that is only treated so.
     pub(super) sure: LogPosition,

@@ -11,36 +11,36 @@ use crate::ids::NodeNo;
 /// The possible changes of a map.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MapChange {
-    /// Begins a new life of a node. It changes only the epoch if that has no free number for the life.
+    /// Begins a new incarnation of a node. It changes only the epoch if that has no free number for the incarnation.
     Admit(Candidate),
     /// The same for another node that has asked for it, and may have ended since. Stale if a further node has got its
-    /// address meanwhile, whose life it would end. Refused unless its program speaks the cluster's version.
+    /// address meanwhile, whose incarnation it would end. Refused unless its program speaks the cluster's version.
     AdmitAsked {
         /// The node.
         candidate: Candidate,
         /// The highest version that its program speaks.
         highest: u16,
-        /// The life that it would have displaced when it asked.
+        /// The incarnation that it would have displaced when it asked.
         displaces: Option<NodeNo>,
     },
-    /// A life has ended, or the cluster continues without it.
+    /// An incarnation has ended, or the cluster continues without it.
     Lose(NodeNo),
     /// As [`MapChange::Lose`], but only if the map has not changed since the decision. A node that was paused for
     /// a while does not know which nodes have returned since.
     GiveUp {
-        /// The life.
-        life: NodeNo,
+        /// The incarnation.
+        incarnation: NodeNo,
         /// The epoch of the map at the decision.
         epoch: u64,
     },
     /// Whether to move a node's shards away. `false` cancels it.
     Drain(NodeNo, bool),
-    /// Ends a life because its node stops. Refused while this would lose data ([`Map::needing`]): if several nodes
-    /// leave at once, only as many may go as can be spared.
+    /// Ends an incarnation because its node stops. Refused while this would lose data ([`Map::needing`]): if several
+    /// nodes leave at once, only as many may go as can be spared.
     Leave {
-        /// The life.
-        life: NodeNo,
-        /// Whether the node will return as another life.
+        /// The incarnation.
+        incarnation: NodeNo,
+        /// Whether the node will return as another incarnation.
         returns: bool,
     },
     /// Begins to change the voters to these seats.
@@ -49,18 +49,19 @@ pub enum MapChange {
     VotersDone,
     /// Changes of placements. Those whose epoch matches are applied.
     Steps(Vec<ShardStep>),
-    /// Goes on without a majority of the voters, on an operator's word that it is lost: one life votes alone, and
-    /// all lives that it cannot reach are given up. The former voters are not asked
+    /// Goes on without a majority of the voters, on an operator's word that it is lost: one incarnation votes alone,
+    /// and all incarnations that it cannot reach are given up. The former voters are not asked
     /// (`docs/internals/protocols/map.md`).
     TakeOver {
-        /// The life that votes from now on.
-        life: NodeNo,
-        /// The lives that it can reach.
+        /// The incarnation that votes from now on.
+        incarnation: NodeNo,
+        /// The incarnations that it can reach.
         reachable: Vec<NodeNo>,
     },
-    /// Raises the cluster version to this program's highest. Stale if a present life or a voter has not confirmed.
+    /// Raises the cluster version to this program's highest. Stale if a present incarnation or a voter has not
+    /// confirmed.
     Upgrade {
-        /// The lives that are known to speak that version.
+        /// The incarnations that are known to speak that version.
         confirmed: Vec<NodeNo>,
     },
     /// A step of the switch to the replicated log. Any other change cancels the switch.
@@ -102,7 +103,7 @@ pub enum MapChange {
 }
 
 impl Map {
-    /// The life of another node that this map has at a candidate's address.
+    /// The incarnation of another node that this map has at a candidate's address.
     pub(crate) fn displaced_by(&self, candidate: &Candidate) -> Option<NodeNo> {
         self.present().find(|m| m.about.id != candidate.id && m.about.peer == candidate.peer).map(|m| m.no)
     }
@@ -132,14 +133,14 @@ impl Map {
         match change {
             MapChange::Admit(candidate) => next.admit(candidate)?,
             MapChange::AdmitAsked { candidate, highest, displaces } => {
-                if self.displaced_by(candidate).is_some_and(|life| Some(life) != *displaces) {
+                if self.displaced_by(candidate).is_some_and(|incarnation| Some(incarnation) != *displaces) {
                     return Err(MapRefusal::Stale);
                 }
                 check_program(self.version, *highest).map_err(invalid)?;
                 next.admit(candidate)?;
             }
             MapChange::GiveUp { epoch, .. } if *epoch != self.epoch => return Err(MapRefusal::Stale),
-            MapChange::Lose(no) | MapChange::GiveUp { life: no, .. } => {
+            MapChange::Lose(no) | MapChange::GiveUp { incarnation: no, .. } => {
                 next.known(*no)?;
                 next.note_replaced(*no);
                 next.lose(*no);
@@ -151,15 +152,15 @@ impl Map {
                 }
                 member.standing = if *draining { Standing::Draining } else { Standing::Up };
             }
-            MapChange::Leave { life, returns } => {
-                if next.known(*life)?.is_over() {
+            MapChange::Leave { incarnation, returns } => {
+                if next.known(*incarnation)?.is_over() {
                     return Err(MapRefusal::Stale);
                 }
-                let needing = self.needing(*life, |_| true).max(self.moving_with(*life, |_| true));
+                let needing = self.needing(*incarnation, |_| true).max(self.moving_with(*incarnation, |_| true));
                 if needing > 0 {
                     return Err(MapRefusal::Needed(needing));
                 }
-                next.end(*life, if *returns { Standing::Away } else { Standing::Lost });
+                next.end(*incarnation, if *returns { Standing::Away } else { Standing::Lost });
             }
             MapChange::Voters(seats) => next.begin_voters(seats)?,
             MapChange::VotersDone => {
@@ -169,9 +170,9 @@ impl Map {
                 next.voters = std::mem::take(&mut next.next_voters);
             }
             MapChange::Steps(steps) => next.take_steps(steps)?,
-            MapChange::TakeOver { life, reachable } => {
-                next.epoch = self.epoch + TAKEOVER_EPOCHS * u64::from(life.0);
-                next.take_over(*life, reachable)?;
+            MapChange::TakeOver { incarnation, reachable } => {
+                next.epoch = self.epoch + TAKEOVER_EPOCHS * u64::from(incarnation.0);
+                next.take_over(*incarnation, reachable)?;
             }
             MapChange::Switch { epoch, step } => return self.switched(*epoch, *step),
             MapChange::Upgrade { confirmed } => next = self.upgraded(confirmed)?,

@@ -115,10 +115,12 @@ impl Map {
     pub fn has_parted_from(&self, other: &Map) -> bool {
         let (older, newer) = if self.epoch <= other.epoch { (self, other) } else { (other, self) };
         let (Some(stamp), Some(_)) = (older.stamp(), newer.stamp()) else { return false };
-        // Where the list ends, the lives may still tell: none follows a later one of its node.
+        // Where the list ends, the incarnations may still tell: none follows a later one of its node.
         let goes_back = || {
-            let mut lives = newer.members.iter().filter(|life| life.standing != Standing::Lost);
-            lives.any(|life| older.last_life_of(life.about.id).is_some_and(|last| last.about.boot > life.about.boot))
+            let mut incarnations = newer.members.iter().filter(|incarnation| incarnation.standing != Standing::Lost);
+            incarnations.any(|incarnation| {
+                older.last_life_of(incarnation.about.id).is_some_and(|last| last.about.boot > incarnation.about.boot)
+            })
         };
         newer.epoch - older.epoch < TAKEOVER_EPOCHS / 2
             && !newer.lineage.lists(stamp)
@@ -141,11 +143,12 @@ impl Map {
         rank(self) > rank(other)
     }
 
-    /// Whether this map has abandoned a `former` one, in which some number names another life or some life has another
-    /// number.
+    /// Whether this map has abandoned a `former` one, in which some number names another incarnation or some
+    /// incarnation has another number.
     pub(crate) fn renumbers(&self, former: &Map) -> bool {
-        let life = |member: &Member| (member.about.id, member.about.boot);
-        let differs = |old: &Member| self.members.iter().any(|new| (new.no == old.no) != (life(new) == life(old)));
+        let incarnation = |member: &Member| (member.about.id, member.about.boot);
+        let differs =
+            |old: &Member| self.members.iter().any(|new| (new.no == old.no) != (incarnation(new) == incarnation(old)));
         self.lineage.reunions > former.lineage.reunions && former.members.iter().any(differs)
     }
 
@@ -219,7 +222,7 @@ mod tests {
             assert!(later.wins_against(&lost) && !lost.wins_against(&later));
             assert!(!later.has_parted_from(&root()) && !later.has_parted_from(&kept));
         }
-        let takeover = MapChange::TakeOver { life: NodeNo(2), reachable: Vec::new() };
+        let takeover = MapChange::TakeOver { incarnation: NodeNo(2), reachable: Vec::new() };
         assert!(!kept.after(&takeover).unwrap().has_parted_from(&lost));
     }
 

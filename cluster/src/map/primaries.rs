@@ -55,7 +55,7 @@ impl Map {
         }
     }
 
-    /// Replaces each primary whose life has ended, or whose replica has left the set.
+    /// Replaces each primary whose incarnation has ended, or whose replica has left the set.
     pub(super) fn settle_primaries(&mut self) {
         if self.replication == ReplicationMode::Log {
             for shard in 0..self.placements.len() {

@@ -63,18 +63,18 @@ impl Map {
         self.members.first().is_some_and(|member| member.about.storage.lasts())
     }
 
-    /// The life with that number.
+    /// The incarnation with that number.
     pub fn member(&self, no: NodeNo) -> Option<&Member> {
         self.members.binary_search_by_key(&no, |m| m.no).ok().map(|at| &self.members[at])
     }
 
-    /// The current life of a node.
+    /// The current incarnation of a node.
     pub fn life_of(&self, id: NodeId) -> Option<&Member> {
         self.members.iter().rev().find(|m| m.about.id == id && !m.is_over())
     }
 
     /// Whether a node that answers at the address `at` may be there. It may not if the address is another
-    /// member's, and this life of the node is known to listen elsewhere: somebody has redirected the
+    /// member's, and this incarnation of the node is known to listen elsewhere: somebody has redirected the
     /// connection.
     ///
     /// A node that was started again may have moved to the address of another one, and a new node may take it
@@ -84,7 +84,7 @@ impl Map {
         !is_elsewhere || !self.present().any(|m| m.about.peer == at)
     }
 
-    /// The latest life of a node that the map still names. It may be over. The next one needs a greater boot
+    /// The latest incarnation of a node that the map still names. It may be over. The next one needs a greater boot
     /// number.
     pub fn last_life_of(&self, id: NodeId) -> Option<&Member> {
         self.members.iter().filter(|m| m.about.id == id).max_by_key(|m| m.about.boot)
@@ -100,24 +100,24 @@ impl Map {
         self.next_voters.is_empty() && self.seat_of(id).is_some_and(|seat| self.voters == [seat])
     }
 
-    /// The current life of the node with that seat.
+    /// The current incarnation of the node with that seat.
     pub fn seated(&self, seat: NodeNo) -> Option<&Member> {
         self.members.iter().rev().find(|m| m.seat == seat && !m.is_over())
     }
 
-    /// The latest life of the node with that seat. It may be over.
+    /// The latest incarnation of the node with that seat. It may be over.
     pub fn last_seated(&self, seat: NodeNo) -> Option<&Member> {
         self.members.iter().filter(|m| m.seat == seat).max_by_key(|m| m.about.boot)
     }
 
-    /// How many more votes than a majority a group of seats has among the current lives that `counts` accepts.
+    /// How many more votes than a majority a group of seats has among the current incarnations that `counts` accepts.
     /// `None` if they are no majority.
     pub fn spare_votes(&self, group: &[NodeNo], counts: impl Fn(NodeNo) -> bool) -> Option<usize> {
         let votes = |seat: &&NodeNo| self.seated(**seat).is_some_and(|m| counts(m.no));
         group.iter().filter(votes).count().checked_sub(group.len() / 2 + 1)
     }
 
-    /// Whether the lives that `counts` accepts can change the map: they are a majority of each group of voters.
+    /// Whether the incarnations that `counts` accepts can change the map: they are a majority of each group of voters.
     pub fn is_majority(&self, counts: impl Fn(NodeNo) -> bool) -> bool {
         let mut groups = [&self.voters, &self.next_voters].into_iter().filter(|group| !group.is_empty());
         groups.all(|group| self.spare_votes(group, &counts).is_some())
@@ -128,7 +128,7 @@ impl Map {
         &self.placements[shard.index()]
     }
 
-    /// Members whose life has not ended: up or draining.
+    /// Members whose incarnation has not ended: up or draining.
     pub fn present(&self) -> impl Iterator<Item = &Member> {
         self.members.iter().filter(|m| !m.is_over())
     }

@@ -13,16 +13,17 @@ const MOST_REPLACED: usize = 64;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Archive, Serialize, Deserialize)]
 #[doc(hidden)]
 pub struct NodeReturns {
-    /// Each member that has restarted, and its life before. A directory that another life has left is an old one.
+    /// Each member that has restarted, and its incarnation before. A directory that another incarnation has left is an
+    /// old one.
     former: Vec<(NodeNo, NodeNo)>,
     /// Nodes that were given up while others had all their data. They may join again, and lose theirs.
     pub(super) replaced: Vec<NodeId>,
 }
 
 impl NodeReturns {
-    /// The life whose roles this one has taken over.
-    pub fn former_life(&self, life: NodeNo) -> Option<NodeNo> {
-        self.former.iter().find(|known| known.0 == life).map(|known| known.1)
+    /// The incarnation whose roles this one has taken over.
+    pub fn former_incarnation(&self, incarnation: NodeNo) -> Option<NodeNo> {
+        self.former.iter().find(|known| known.0 == incarnation).map(|known| known.1)
     }
 
     pub(super) fn note_replaced(&mut self, id: NodeId) {
@@ -31,8 +32,8 @@ impl NodeReturns {
         self.replaced.push(id);
     }
 
-    /// All lives that it names.
-    pub(super) fn lives(&self) -> impl Iterator<Item = NodeNo> {
+    /// All incarnations that it names.
+    pub(super) fn incarnations(&self) -> impl Iterator<Item = NodeNo> {
         self.former.iter().flat_map(|known| [known.0, known.1])
     }
 }
@@ -50,15 +51,16 @@ impl Map {
         self.placements.iter().map(|placement| u64::from(placement.losses)).sum()
     }
 
-    /// Whether each shard of a life has a complete copy on another node.
+    /// Whether each shard of an incarnation has a complete copy on another node.
     #[doc(hidden)]
-    pub fn can_refill(&self, life: NodeNo) -> bool {
-        let is_other = |no: NodeNo| no != life && self.member(no).is_some_and(|m| m.standing != Standing::Lost);
-        let mut own = self.placements.iter().filter(|p| p.replicas.iter().any(|r| r.node == life && !r.filling));
+    pub fn can_refill(&self, incarnation: NodeNo) -> bool {
+        let is_other = |no: NodeNo| no != incarnation && self.member(no).is_some_and(|m| m.standing != Standing::Lost);
+        let mut own = self.placements.iter().filter(|p| p.replicas.iter().any(|r| r.node == incarnation && !r.filling));
         self.repairs_disks() && own.all(|p| p.replicas.iter().any(|r| !r.filling && is_other(r.node)))
     }
 
-    /// Whether a node returns to all roles of its `former` life. One with an empty disk is filled, if that is possible.
+    /// Whether a node returns to all roles of its `former` incarnation. One with an empty disk is filled, if that is
+    /// possible.
     pub(super) fn inherits(&self, candidate: &Candidate, former: &Member) -> bool {
         let is_refilled = candidate.storage == NodeStorage::EmptyDisk && self.can_refill(former.no);
         self.is_on_disk() && former.standing != Standing::Lost && !is_refilled
@@ -82,10 +84,11 @@ impl Map {
         }
     }
 
-    /// Lets a life that is about to be given up return with its disk, if no shard needs it. Returns whether it may.
-    pub(super) fn note_replaced(&mut self, life: NodeNo) -> bool {
-        let is_spare = |_: &&Member| self.repairs_disks() && self.needing(life, |_| true) == 0;
-        let Some(id) = self.member(life).filter(is_spare).map(|member| member.about.id) else { return false };
+    /// Lets an incarnation that is about to be given up return with its disk, if no shard needs it. Returns whether it
+    /// may.
+    pub(super) fn note_replaced(&mut self, incarnation: NodeNo) -> bool {
+        let is_spare = |_: &&Member| self.repairs_disks() && self.needing(incarnation, |_| true) == 0;
+        let Some(id) = self.member(incarnation).filter(is_spare).map(|member| member.about.id) else { return false };
         self.returns.note_replaced(id);
         true
     }
@@ -118,7 +121,7 @@ mod tests {
         let (map, node) = (on_disk(), NodeNo(4));
         let used = map.apply(&restarted(&map, 2, NodeStorage::UsedDisk)).unwrap();
         assert!(has_everywhere(&used, Replica { node, filling: false }));
-        assert_eq!(used.returns.former_life(node), Some(NodeNo(2)));
+        assert_eq!(used.returns.former_incarnation(node), Some(NodeNo(2)));
         assert_eq!(Map::decode(&used.encode()), Ok(used));
 
         let empty = map.apply(&restarted(&map, 2, NodeStorage::EmptyDisk)).unwrap();

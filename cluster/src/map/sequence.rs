@@ -14,7 +14,7 @@
 //! generation can end without some of them. Those shards are *left out* of later generations, and the map keeps their
 //! cut until they have dropped the parts above it.
 //!
-//! Not here: which node gets all primaries (the planner), and who proposes a step (`control/eras.rs`).
+//! Not here: which node gets all primaries (the planner), and who proposes a step (`control/generations.rs`).
 
 use gridkv_engine::hash::{ShardCount, ShardId};
 use gridkv_engine::primary_cores::PrimaryCores;
@@ -349,7 +349,7 @@ mod tests {
             assert_eq!(gathered().after(&change).unwrap().sequence.stage, GenerationStage::Closed, "{change:?}");
         }
         let restarted = gathered().after(&MapChange::Admit(Candidate { cores: 2, ..candidate(3, 2) })).unwrap();
-        assert_eq!(restarted.sequence, gathered().sequence, "a replica comes and goes within an era");
+        assert_eq!(restarted.sequence, gathered().sequence, "a replica comes and goes within a generation");
     }
 
     /// Four nodes in an open generation, with the primaries on two of them.

@@ -47,7 +47,7 @@ impl SwitchStage {
 pub struct ModeSwitch {
     /// `None` while no switch is under way.
     pub stage: Option<SwitchStage>,
-    /// The life that takes the steps; 0 while no switch is under way.
+    /// The incarnation that takes the steps; 0 while no switch is under way.
     pub by: NodeNo,
     /// After a switch: some replica may have turned entries that expire up to this time into tombstones. The log never
     /// runs a command at an earlier time.
@@ -65,7 +65,7 @@ impl ModeSwitch {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum SwitchStep {
-    /// Begins [`SwitchStage::Repair`]. That life takes the other steps.
+    /// Begins [`SwitchStage::Repair`]. That incarnation takes the other steps.
     Begin(NodeNo),
     /// Begins [`SwitchStage::Pause`].
     Pause,
@@ -229,7 +229,7 @@ mod tests {
             (repair, "member 1 is switching"),
             (on_disk, "lsm-memory"),
             (rest.apply(&MapChange::Drain(NodeNo(2), true)).unwrap(), "member 2 is draining"),
-            (rest.apply(&MapChange::Leave { life: NodeNo(3), returns: true }).unwrap(), "member 3 has stopped"),
+            (rest.apply(&MapChange::Leave { incarnation: NodeNo(3), returns: true }).unwrap(), "member 3 has stopped"),
             (rest.apply(&MapChange::Lose(NodeNo(3))).unwrap(), "lack a copy"),
             (rest.apply(&MapChange::Admit(candidate(2, 9))).unwrap(), "lack a copy"),
             (rest.with_log(), "already"),

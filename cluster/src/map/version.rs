@@ -1,7 +1,7 @@
 //! The cluster version: which formats and messages the members may use, and how an operator raises it.
 //!
 //! A program speaks the versions from [`OLDEST_VERSION`] to [`HIGHEST_VERSION`]. The version in the map only rises,
-//! and every present life speaks it: no upgrade passes an older program, and none is admitted afterwards.
+//! and every present incarnation speaks it: no upgrade passes an older program, and none is admitted afterwards.
 //!
 //! Not here: how a node learns what the others speak (`control/versions.rs`), and stored maps of older versions
 //! ([`crate::migrations`]).
@@ -29,8 +29,8 @@ pub(crate) fn check_program(version: u16, highest: u16) -> Result<(), String> {
 }
 
 impl Map {
-    /// The lives whose programs must speak a version before the cluster takes it: the present ones, and the last life
-    /// of each voter.
+    /// The incarnations whose programs must speak a version before the cluster takes it: the present ones, and the last
+    /// incarnation of each voter.
     pub(crate) fn speakers(&self) -> impl Iterator<Item = &Member> {
         let votes = |member: &Member| {
             self.voters.iter().chain(&self.next_voters).any(|&seat| self.last_seated(seat) == Some(member))
@@ -38,22 +38,23 @@ impl Map {
         self.members.iter().filter(move |member| !member.is_over() || votes(member))
     }
 
-    /// The bytes of a map that tells a life that it has ended, if its program speaks only [`OLDEST_VERSION`]. That
-    /// program cannot read this map, and would take itself for a member for ever.
+    /// The bytes of a map that tells an incarnation that it has ended, if its program speaks only [`OLDEST_VERSION`].
+    /// That program cannot read this map, and would take itself for a member for ever.
     ///
     /// They are no chosen map. They say so in a way that the older program keeps when it passes them on: all numbers
-    /// for lives are used up.
+    /// for incarnations are used up.
     pub(crate) fn farewell(&self) -> Vec<u8> {
         Map { version: OLDEST_VERSION, next_no: u16::MAX, ..self.clone() }.encode()
     }
 
     /// Whether this map, from a program that speaks versions up to `highest`, may be a [`Map::farewell`]. It is none
-    /// if it names its sender, the life `boot` of the node `id`, as present: that cluster has really used all numbers.
+    /// if it names its sender, the incarnation `boot` of the node `id`, as present: that cluster has really used all
+    /// numbers.
     pub(crate) fn is_farewell(&self, highest: u16, id: NodeId, boot: u64) -> bool {
         highest < HIGHEST_VERSION && self.reuses_numbers() && self.life_of(id).is_none_or(|m| m.about.boot != boot)
     }
 
-    /// The map at [`HIGHEST_VERSION`], which the `confirmed` lives are known to speak.
+    /// The map at [`HIGHEST_VERSION`], which the `confirmed` incarnations are known to speak.
     pub(super) fn upgraded(&self, confirmed: &[NodeNo]) -> Result<Map, MapRefusal> {
         if self.version >= HIGHEST_VERSION || self.speakers().any(|member| !confirmed.contains(&member.no)) {
             return Err(MapRefusal::Stale);
@@ -72,8 +73,8 @@ mod tests {
         Map { version: OLDEST_VERSION, ..testing::three() }
     }
 
-    fn upgrade(lives: &[u16]) -> MapChange {
-        MapChange::Upgrade { confirmed: lives.iter().copied().map(NodeNo).collect() }
+    fn upgrade(incarnations: &[u16]) -> MapChange {
+        MapChange::Upgrade { confirmed: incarnations.iter().copied().map(NodeNo).collect() }
     }
 
     #[test]
@@ -85,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn an_upgrade_is_stale_if_a_life_was_admitted_after_the_others_answered() {
+    fn an_upgrade_is_stale_if_an_incarnation_was_admitted_after_the_others_answered() {
         for newcomer in [candidate(4, 1), candidate(2, 2)] {
             let map = three().apply(&MapChange::Admit(newcomer)).unwrap();
             assert_eq!(map.after(&upgrade(&[1, 2, 3])), Err(MapRefusal::Stale));
@@ -94,7 +95,8 @@ mod tests {
 
     #[test]
     fn an_upgrade_waits_for_a_voter_that_is_away_but_not_for_another_member() {
-        let without = |life| three().apply(&MapChange::Leave { life: NodeNo(life), returns: true }).unwrap();
+        let without =
+            |incarnation| three().apply(&MapChange::Leave { incarnation: NodeNo(incarnation), returns: true }).unwrap();
         assert_eq!(without(1).after(&upgrade(&[2, 3])), Err(MapRefusal::Stale));
         assert!(without(3).after(&upgrade(&[1, 2])).is_ok());
     }

@@ -9,9 +9,9 @@
 //! All numbers are big-endian. A packet is parsed completely here before the gossip library sees it. It is refused
 //! if it is too short, has an unknown kind, or names an address that cannot be reached.
 //!
-//! `boot` numbers the lives of a node; its process chooses it at the start. `bump` numbers the names of one life:
-//! a member that was wrongly considered dead returns under the next name, with its data. The last value of `bump`
-//! is reserved for a node that leaves on purpose, so that the others can tell leaving from dying.
+//! `boot` numbers the incarnations of a node; its process chooses it at the start. `bump` numbers the names of one
+//! incarnation: a member that was wrongly considered dead returns under the next name, with its data. The last value of
+//! `bump` is reserved for a node that leaves on purpose, so that the others can tell leaving from dying.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
@@ -31,11 +31,11 @@ pub(super) const MAX_MEMBER: usize = MAX_IDENTITY + 3;
 /// other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Identity {
-    /// The node, over all its lives.
+    /// The node, over all its incarnations.
     pub id: NodeId,
-    /// The number of its life, greater than that of every earlier life.
+    /// The number of its incarnation, greater than that of every earlier incarnation.
     pub boot: u64,
-    /// The number of its name within this life, from 0.
+    /// The number of its name within this incarnation, from 0.
     pub bump: u16,
     /// Its address for gossip and peer links.
     pub peer: SocketAddr,
@@ -44,7 +44,8 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// The first name of a life. Drops scope and flow label of an IPv6 address, which mean nothing to other nodes.
+    /// The first name of an incarnation. Drops scope and flow label of an IPv6 address, which mean nothing to other
+    /// nodes.
     pub fn new(id: NodeId, boot: u64, peer: SocketAddr) -> Identity {
         Identity { id, boot, bump: 0, peer: SocketAddr::new(peer.ip().to_canonical(), peer.port()), no: NodeNo(0) }
     }

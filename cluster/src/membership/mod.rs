@@ -25,9 +25,9 @@
 //! 5. A node that suddenly loses contact with half of the map suspects itself ([`MemberEvent::Isolated`]).
 //! 6. Periodic work starts at random phases.
 //!
-//! **Promises**: a new life of a node (a greater `boot`) is always reported as `Down` of the old one, if that was
-//! up, and `Up` of the new one. A member that was wrongly considered dead returns under another name of the same
-//! life, so it never looks as if it had lost its data. Memory is limited, whatever arrives.
+//! **Promises**: a new incarnation of a node (a greater `boot`) is always reported as `Down` of the old one, if that
+//! was up, and `Up` of the new one. A member that was wrongly considered dead returns under another name of the same
+//! incarnation, so it never looks as if it had lost its data. Memory is limited, whatever arrives.
 //!
 //! **Never** decides which node owns data: the map does. Nothing here is authenticated: the cluster's number
 //! separates clusters, but does not stop attackers.
@@ -222,7 +222,7 @@ struct Effects {
     active: Option<bool>,
     /// Whether periodic work was started.
     started: bool,
-    /// Whether this life can no longer return.
+    /// Whether this incarnation can no longer return.
     defunct: bool,
     /// Whether any member has changed.
     changed: bool,
@@ -266,7 +266,7 @@ pub struct Membership {
     joined: bool,
     left: bool,
     active: bool,
-    /// Our incarnation in the last packet that we sent.
+    /// SWIM's counter of our refutations, as in the last packet that we sent.
     incarnation: u16,
     probe: Option<Probe>,
     doubt: u64,
@@ -334,7 +334,7 @@ impl Membership {
         self.view.members()
     }
 
-    /// Whether this life of a node is alive. Suspects count as alive.
+    /// Whether this incarnation of a node is alive. Suspects count as alive.
     pub fn is_alive(&self, id: NodeId, boot: u64) -> bool {
         let us = self.identity();
         match id == us.id {
@@ -343,8 +343,8 @@ impl Membership {
         }
     }
 
-    /// Since when (`mono` of this node) this life of a node is known to be down or ended. `None` if it is alive or
-    /// unknown.
+    /// Since when (`mono` of this node) this incarnation of a node is known to be down or ended. `None` if it is alive
+    /// or unknown.
     pub fn down_since(&self, id: NodeId, boot: u64) -> Option<Millis> {
         self.view.down_since(id, boot)
     }
@@ -562,7 +562,7 @@ impl Membership {
         }
     }
 
-    /// The boot of the last [`MemberEvent::DuplicateId`], if that life had our address. Then it has ended.
+    /// The boot of the last [`MemberEvent::DuplicateId`], if that incarnation had our address. Then it has ended.
     pub(crate) fn former_boot(&self) -> Option<u64> {
         self.duplicate.filter(|other| other.peer == self.identity().peer).map(|other| other.boot)
     }

@@ -340,7 +340,7 @@ fn a_pause_of_four_seconds_is_survived() {
         // The paused node declares no other node dead.
         let buried = world.events(4, before).into_iter().find(|event| matches!(event, MemberEvent::Down { .. }));
         assert_eq!(buried, None, "seed {seed}");
-        // It was not a crash: nodes that saw it as down see the same life again.
+        // It was not a crash: nodes that saw it as down see the same incarnation again.
         for node in 0..4 {
             let events = world.events(node, before);
             assert!(events.is_empty() || !events.contains(&world.up(4, 2)), "seed {seed}: {events:?}");

@@ -2,7 +2,7 @@
 //!
 //! The gossip library reports changes as they happen. But if a restart is noticed before the death, it reports
 //! only a change of name. So each second the lines are rebuilt from its whole table, and compared with the old
-//! ones. A greater boot means that one life has ended and another has begun, whatever happened in the table in
+//! ones. A greater boot means that one incarnation has ended and another has begun, whatever happened in the table in
 //! between.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,12 +35,12 @@ impl MemberState {
     }
 }
 
-/// One line of the view: the latest life of another node.
+/// One line of the view: the latest incarnation of another node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberView {
     /// The node.
     pub id: NodeId,
-    /// Its latest life.
+    /// Its latest incarnation.
     pub boot: u64,
     /// Its number in the map, 0 before it is admitted.
     pub no: NodeNo,
@@ -51,44 +51,44 @@ pub struct MemberView {
     /// Since when, in `mono` of this node. A change between alive and suspect does not reset it.
     pub since: Millis,
     bump: u16,
-    /// When its earlier lives had ended at the latest.
+    /// When its earlier incarnations had ended at the latest.
     before: Option<Millis>,
 }
 
 /// A change in the membership.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemberEvent {
-    /// A life of a node is alive, for the first time or again.
+    /// An incarnation of a node is alive, for the first time or again.
     Up {
         /// The node.
         id: NodeId,
-        /// The number of its life.
+        /// The number of its incarnation.
         boot: u64,
         /// Its number in the map, 0 before it is admitted.
         no: NodeNo,
         /// Its address for peer links.
         peer: SocketAddr,
     },
-    /// A life of a node is unreachable, or has ended.
+    /// An incarnation of a node is unreachable, or has ended.
     Down {
         /// The node.
         id: NodeId,
-        /// The number of its life.
+        /// The number of its incarnation.
         boot: u64,
     },
     /// A node has left on purpose.
     Left {
         /// The node.
         id: NodeId,
-        /// The number of its life.
+        /// The number of its incarnation.
         boot: u64,
     },
-    /// The same life continues under another name: its number or address has changed, or it was wrongly considered
-    /// dead.
+    /// The same incarnation continues under another name: its number or address has changed, or it was wrongly
+    /// considered dead.
     Renamed {
         /// The node.
         id: NodeId,
-        /// The number of its life.
+        /// The number of its incarnation.
         boot: u64,
         /// Its number in the map, 0 before it is admitted.
         no: NodeNo,
@@ -101,10 +101,11 @@ pub enum MemberEvent {
     /// Another process uses our id, or we used it earlier with a greater boot. This process must end, or restart
     /// with `boot + 1`.
     DuplicateId {
-        /// The life that others know.
+        /// The incarnation that others know.
         boot: u64,
     },
-    /// The others consider us dead, and all names of this life are used up: this process must start a new life.
+    /// The others consider us dead, and all names of this incarnation are used up: this process must start a new
+    /// incarnation.
     Expelled,
 }
 
@@ -140,7 +141,7 @@ impl MembershipView {
         self.isolated
     }
 
-    /// Since when a life is known to have ended or to be unreachable.
+    /// Since when an incarnation is known to have ended or to be unreachable.
     pub(super) fn down_since(&self, id: NodeId, boot: u64) -> Option<Millis> {
         let line = self.lines.get(&id)?;
         match boot.cmp(&line.boot) {

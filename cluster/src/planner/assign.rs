@@ -4,7 +4,7 @@
 //! at most one per shard:
 //!
 //! ```text
-//!   1 a slot of a life that is over        -> a node that takes it   (never counts against balance: copies come first)
+//!   1 a slot of an ended incarnation       -> a node that takes it   (never counts against balance: copies come first)
 //!   2 fewer copies than there could be     -> a node that joins, or takes the place of one that is down
 //!   3 a copy on a draining node            -> another node, or nobody when there is none
 //!     more copies than are wanted          -> nobody
@@ -46,7 +46,7 @@ pub struct Exchange {
     pub leaving: Option<NodeNo>,
     /// The node that takes a copy.
     pub joining: Option<NodeNo>,
-    /// The leaving life has ended: nothing can be copied from it, and its slot is taken at once.
+    /// The leaving incarnation has ended: nothing can be copied from it, and its slot is taken at once.
     pub is_over: bool,
 }
 
@@ -73,7 +73,7 @@ struct Node {
     is_there: bool,
     /// Whether it may take copies: it is up and reachable.
     is_open: bool,
-    /// For a life that has ended: the current life of the same node.
+    /// For an incarnation that has ended: the current incarnation of the same node.
     successor: Option<usize>,
 }
 
@@ -82,7 +82,7 @@ struct Node {
 enum Hands {
     /// All.
     Free,
-    /// Only slots of ended lives may be given away, because some copy is not complete.
+    /// Only slots of ended incarnations may be given away, because some copy is not complete.
     Replace,
     /// None.
     Off,
@@ -142,9 +142,10 @@ impl Table {
                 is_there: alive.contains(&m.no),
                 is_open: m.standing == Standing::Up && alive.contains(&m.no),
                 successor: match m.standing {
-                    Standing::Lost => {
-                        map.life_of(m.about.id).filter(|life| alive.contains(&life.no)).and_then(|life| at(life.no))
-                    }
+                    Standing::Lost => map
+                        .life_of(m.about.id)
+                        .filter(|incarnation| alive.contains(&incarnation.no))
+                        .and_then(|incarnation| at(incarnation.no)),
                     _ => None,
                 },
             })

@@ -19,7 +19,7 @@
 //! Promises:
 //! - A stage is left only when enough replicas have adopted it (`docs/internals/protocols/moves.md` has the reasons).
 //!   Adoption is only read from [`PlannerView::adopted`] and from the map itself: if a node runs again under a new
-//!   number, its former life has surely ended and answers nobody.
+//!   number, its former incarnation has surely ended and answers nobody.
 //! - A stopping node may go as soon as its copies and its vote can be spared. If it never returns, nodes that can take
 //!   its copies do so before; the same goes for copies that are being filled. It waits for that for seconds only.
 //! - A node is given up only if the node itself seems to have failed, not the network or a zone. It takes much
@@ -62,10 +62,10 @@ use crate::map::{Map, MapChange, Member, Placement, Replica, ShardStep, Stage, S
 /// Most steps in one change.
 pub const MAX_STEPS: usize = 1024;
 
-/// Factor for [`PlannerSettings::replace_after_ms`] before a life is given up whose copy is needed to fill another
-/// one. If it is only paused, waiting for it pays. If its node restarts, nobody has to wait.
+/// Factor for [`PlannerSettings::replace_after_ms`] before an incarnation is given up whose copy is needed to fill
+/// another one. If it is only paused, waiting for it pays. If its node restarts, nobody has to wait.
 pub const MERCY: Millis = 10;
-/// Part of [`PlannerSettings::replace_after_ms`], as a divisor, after which a life without complete copies is
+/// Part of [`PlannerSettings::replace_after_ms`], as a divisor, after which an incarnation without complete copies is
 /// given up: nothing is lost with it.
 const SOON: Millis = 6;
 /// A node counts as cut off when most voters have not answered it for this long, whatever gossip says. Where one answer
@@ -95,31 +95,33 @@ impl Default for PlannerSettings {
 /// What the leader knows about the other nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PlannerView {
-    /// Reachable lives, including this node's own.
+    /// Reachable incarnations, including this node's own.
     pub alive: BTreeSet<NodeNo>,
-    /// The map epoch that every core of a life has adopted.
+    /// The map epoch that every core of an incarnation has adopted.
     pub adopted: BTreeMap<NodeNo, u64>,
     /// Entries of shard, shard epoch and node: the node has all data that it needs to count at that epoch.
     pub filled: BTreeSet<(u16, u64, NodeNo)>,
-    /// When a life has last said how it is. Others count as heard.
+    /// When an incarnation has last said how it is. Others count as heard.
     pub heard: BTreeMap<NodeNo, Millis>,
-    /// Since when a life is unreachable.
+    /// Since when an incarnation is unreachable.
     pub down_since: BTreeMap<NodeNo, Millis>,
-    /// Lives whose nodes are stopping, and whether each will return.
+    /// Incarnations whose nodes are stopping, and whether each will return.
     pub leaving: BTreeMap<NodeNo, bool>,
-    /// Lives on disk whose nodes are stopping. They keep their copies and votes, and give up only their primaries.
+    /// Incarnations on disk whose nodes are stopping. They keep their copies and votes, and give up only their
+    /// primaries.
     pub restarting: BTreeSet<NodeNo>,
-    /// Stopping lives that may have requests of clients under way, and will end them when they are relieved.
+    /// Stopping incarnations that may have requests of clients under way, and will end them when they are relieved.
     pub answering: BTreeSet<NodeNo>,
-    /// Lives that were admitted only a moment ago.
+    /// Incarnations that were admitted only a moment ago.
     pub fresh: BTreeSet<NodeNo>,
-    /// Lives whose clock is wrong: they order nothing if another one can.
+    /// Incarnations whose clock is wrong: they order nothing if another one can.
     pub quarantined: BTreeSet<NodeNo>,
-    /// Lives that have no room for further shards.
+    /// Incarnations that have no room for further shards.
     pub full: BTreeSet<NodeNo>,
-    /// Lives with a copy that is complete in the map, but has fallen so far behind its log that it is in a full sync.
+    /// Incarnations with a copy that is complete in the map, but has fallen so far behind its log that it is in a full
+    /// sync.
     pub syncing: BTreeSet<NodeNo>,
-    /// Lives that are slow or have broken links, or were so lately.
+    /// Incarnations that are slow or have broken links, or were so lately.
     pub hindered: BTreeMap<NodeNo, Hindrance>,
     /// New voters did not answer lately, so the voters stay as they are for a while.
     pub voters_silent: bool,
@@ -132,28 +134,28 @@ impl PlannerView {
         self.adopted.get(&node).is_some_and(|&adopted| adopted >= epoch)
     }
 
-    /// Whether a life is alive and will stay.
+    /// Whether an incarnation is alive and will stay.
     fn stays(&self, node: NodeNo) -> bool {
         self.alive.contains(&node) && !self.leaving.contains_key(&node)
     }
 
-    /// Whether both lives are stopping and never return. Each waits then while the other hands over a shard that they
-    /// share: a node that will return is not held up by moves.
+    /// Whether both incarnations are stopping and never return. Each waits then while the other hands over a shard that
+    /// they share: a node that will return is not held up by moves.
     fn go_for_good(&self, nodes: [Option<NodeNo>; 2]) -> bool {
         nodes.iter().all(|node| node.and_then(|no| self.leaving.get(&no)) == Some(&false))
     }
 
-    /// Whether a life can order conditional commands.
+    /// Whether an incarnation can order conditional commands.
     fn can_order(&self, node: NodeNo) -> bool {
         self.stays(node) && !self.quarantined.contains(&node) && !self.restarting.contains(&node)
     }
 
-    /// Whether a primary on this life can end its open work before another one is named.
+    /// Whether a primary on this incarnation can end its open work before another one is named.
     pub(crate) fn can_hand_over(&self, map: &Map, node: NodeNo) -> bool {
         stopping::is_there(map, self, node) && self.hindered.get(&node) < Some(&Hindrance::BrokenLink)
     }
 
-    /// Whether a life on disk has no room, so that its disk may be full or hang.
+    /// Whether an incarnation on disk has no room, so that its disk may be full or hang.
     pub(crate) fn may_have_bad_disk(&self, map: &Map, node: NodeNo) -> bool {
         map.is_on_disk() && self.full.contains(&node)
     }
@@ -173,7 +175,7 @@ pub struct Planner {
     departures: Departures,
     farewells: Farewells,
     primaries: Primaries,
-    /// The life that would have left with the last plan, but is still [answering](PlannerView::answering).
+    /// The incarnation that would have left with the last plan, but is still [answering](PlannerView::answering).
     next_to_leave: Option<NodeNo>,
     deadline: Option<Millis>,
 }
@@ -198,7 +200,7 @@ impl Planner {
             return None;
         }
         let spared = self.spared(now, map, view);
-        let release = |life: NodeNo| MapChange::Leave { life, returns: view.leaving[&life] };
+        let release = |incarnation: NodeNo| MapChange::Leave { incarnation, returns: view.leaving[&incarnation] };
         Some(view)
             .filter(|view| !view.voters_silent)
             .and_then(|view| voters(now, map, view, &spared))
@@ -207,7 +209,9 @@ impl Planner {
                 self.next_to_leave = free.min_by_key(|no| (view.answering.contains(no), relieved != Some(*no)));
                 self.next_to_leave.take_if(|no| !view.answering.contains(no)).map(release)
             })
-            .or_else(|| self.lose(now, map, view).map(|life| MapChange::GiveUp { life, epoch: map.epoch }))
+            .or_else(|| {
+                self.lose(now, map, view).map(|incarnation| MapChange::GiveUp { incarnation, epoch: map.epoch })
+            })
             .or_else(|| Some(self.steps(now, map, view)).filter(|steps| !steps.is_empty()).map(MapChange::Steps))
     }
 
@@ -234,7 +238,7 @@ impl Planner {
         self.primaries.forget_terms();
     }
 
-    /// The stopping lives that may end as soon as their votes are not needed.
+    /// The stopping incarnations that may end as soon as their votes are not needed.
     fn spared(&mut self, now: Millis, map: &Map, view: &PlannerView) -> Vec<NodeNo> {
         if map.has_log() && self.primaries.look_for_loss(now, map, view) {
             // However long a node has waited, there are copies to wait for now.
@@ -283,7 +287,7 @@ impl Planner {
         })
     }
 
-    /// Finds a life to give up.
+    /// Finds an incarnation to give up.
     fn lose(&mut self, now: Millis, map: &Map, view: &PlannerView) -> Option<NodeNo> {
         let there = map.present().filter(|m| m.standing == Standing::Up && view.alive.contains(&m.no)).count();
         if map.is_on_disk() && !(map.repairs_disks() && there >= usize::from(map.quorums.n)) {
@@ -291,7 +295,7 @@ impl Planner {
         }
         let holders = map.holders();
         let is_down = |m: &&Member| !view.alive.contains(&m.no) && view.down_since.contains_key(&m.no);
-        // Lives without complete copies are not needed.
+        // Incarnations without complete copies are not needed.
         let present: Vec<&Member> = map.present().filter(|m| holders.contains(&m.no)).collect();
         let down: Vec<&Member> = present.iter().copied().filter(is_down).collect();
         let few = if present.len() == 3 { down.len() <= 1 } else { 3 * down.len() < present.len() };
@@ -536,9 +540,9 @@ fn is_lost(map: &Map, no: NodeNo) -> bool {
     map.member(no).is_none_or(Member::is_over)
 }
 
-/// Whether the reachable voters can change the map without this life.
-fn decides_without(map: &Map, view: &PlannerView, life: NodeNo) -> bool {
-    map.is_majority(|no| no != life && view.alive.contains(&no))
+/// Whether the reachable voters can change the map without this incarnation.
+fn decides_without(map: &Map, view: &PlannerView, incarnation: NodeNo) -> bool {
+    map.is_majority(|no| no != incarnation && view.alive.contains(&no))
 }
 
 /// Whether the reachable nodes can take over all copies without any of them holding one and a half times as much as
@@ -554,27 +558,28 @@ fn has_room(map: &Map, view: &PlannerView) -> bool {
     2 * copies < 3 * there * held.into_values().max().unwrap_or(0)
 }
 
-/// Whether a life has certainly ended, and was not only given up: its node runs again as another life, or another
-/// node has its address.
+/// Whether an incarnation has certainly ended, and was not only given up: its node runs again as another incarnation,
+/// or another node has its address.
 fn is_dead(map: &Map, no: NodeNo) -> bool {
     let is_followed = |m: &Member| map.members.iter().any(|other| map.succeeds(other, m));
     map.member(no).is_some_and(|m| m.standing == Standing::Lost && is_followed(m))
 }
 
 /// Whether nobody can read this set with an epoch before `epoch`. Where one answer is enough for a read, a node that is
-/// cut off refuses it. So nobody waits for a life that was given up. Under the log other reads need the primary's word.
+/// cut off refuses it. So nobody waits for an incarnation that was given up. Under the log other reads need the
+/// primary's word.
 fn is_unread(map: &Map, view: &PlannerView, set: &[Replica], epoch: u64) -> bool {
     let r = map.to_read(set.len());
     let is_mute = |no| is_silent(map, view, no, epoch) || (r == 1 || map.has_log()) && is_lost(map, no);
     set.iter().filter(|replica| !is_mute(replica.node)).count() < r
 }
 
-/// Whether a life no longer answers with any epoch before `epoch`.
+/// Whether an incarnation no longer answers with any epoch before `epoch`.
 fn is_silent(map: &Map, view: &PlannerView, no: NodeNo, epoch: u64) -> bool {
     view.has_adopted(no, epoch) || is_dead(map, no)
 }
 
-/// Whether a filled replica may count. Its former life may still run, given up without knowing it. Together with
+/// Whether a filled replica may count. Its former incarnation may still run, given up without knowing it. Together with
 /// the replicas that have not adopted this epoch, it must not form a quorum for reads. The sources of a fill have
 /// adopted the epoch, which is enough if `w` and `r` are majorities. A smaller `r` needs more of them.
 fn may_count(map: &Map, view: &PlannerView, placement: &Placement) -> bool {
@@ -665,7 +670,7 @@ fn end_logged_move(map: &Map, view: &PlannerView, shard: u16, placement: &Placem
         // The joining node has the only copy, which may lack the last writes.
         return is_ready.then_some(Transition::AcceptLoss);
     }
-    // The report can never come. At rest, the slots of ended lives can be given away.
+    // The report can never come. At rest, the slots of ended incarnations can be given away.
     cannot_commit(map, new(), is_left).then_some(Transition::Abort)
 }
 

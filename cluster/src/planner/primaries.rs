@@ -6,7 +6,8 @@
 //! The planner is not told of a failover or a hand-back. It sees in the map that a primary has changed without its
 //! wish. That also works if the planner's own node was the one that stood still.
 //!
-//! Not here: replacing a primary that has just died (`control::failover`), and the map's own choice when a life ends.
+//! Not here: replacing a primary that has just died (`control::failover`), and the map's own choice when an incarnation
+//! ends.
 
 use std::collections::{BTreeMap, BTreeSet};
 

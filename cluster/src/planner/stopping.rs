@@ -13,8 +13,8 @@
 //! must hold a write. It is needed, too, if its empty place would keep the quorum high: three of four places must
 //! answer, but only two of three.
 //!
-//! In the same way the others go on without a life that is gone for good, if no node can take its place. Its slot
-//! would count as a missing copy for ever.
+//! In the same way the others go on without an incarnation that is gone for good, if no node can take its place. Its
+//! slot would count as a missing copy for ever.
 //!
 //! `docs/internals/protocols/leaving.md` has the rules, and why they are safe.
 
@@ -28,8 +28,8 @@ use crate::health::Hindrance;
 use crate::ids::NodeNo;
 use crate::map::{Map, Member, Placement, Replica, Stage, Standing, Transition};
 
-/// How long the place of a life that is gone stays free for a node that is about to start. Service managers kill a
-/// process ten seconds after they have told it to stop.
+/// How long the place of an incarnation that is gone stays free for a node that is about to start. Service managers
+/// kill a process ten seconds after they have told it to stop.
 const REPLACED_MS: Millis = 3_000;
 
 /// How long a node that could be spared stays for the copies that others are about to complete. Kubernetes kills a
@@ -77,23 +77,24 @@ pub(super) fn drained(map: &Map, view: &PlannerView) -> Map {
     map
 }
 
-/// Whether a copy of this shard will soon be complete on a node that stays, and is better waited for: when this life
-/// has ended, the shard has one copy less to lose.
-pub(super) fn is_completing(map: &Map, view: &PlannerView, placement: &Placement, life: NodeNo) -> bool {
-    let leaves_it = placement.leaving == Some(life)
-        && (view.leaving.get(&life) == Some(&false) || regrows(map, placement, placement.joining));
+/// Whether a copy of this shard will soon be complete on a node that stays, and is better waited for: when this
+/// incarnation has ended, the shard has one copy less to lose.
+pub(super) fn is_completing(map: &Map, view: &PlannerView, placement: &Placement, incarnation: NodeNo) -> bool {
+    let leaves_it = placement.leaving == Some(incarnation)
+        && (view.leaving.get(&incarnation) == Some(&false) || regrows(map, placement, placement.joining));
     // A move to a node that has died is about to be aborted. Only then can another node be chosen.
     let is_aborted = |no| placement.stage == Stage::WriteBoth && !view.alive.contains(&no);
     let takes_over = leaves_it && placement.joining.is_some_and(|no| view.stays(no) || is_aborted(no));
     let lacks_data = |r: &Replica| r.filling || view.syncing.contains(&r.node);
-    let is_filled = || placement.replicas.iter().any(|r| lacks_data(r) && r.node != life && view.stays(r.node));
+    let is_filled = || placement.replicas.iter().any(|r| lacks_data(r) && r.node != incarnation && view.stays(r.node));
     // Until the move ends, every commit of the log needs a majority of the old set.
-    let is_counted = map.has_log() && placement.stage == Stage::ReadNew && placement.leaving == Some(life);
-    takes_over || is_counted || placement.is_readable(life) && is_filled()
+    let is_counted = map.has_log() && placement.stage == Stage::ReadNew && placement.leaving == Some(incarnation);
+    takes_over || is_counted || placement.is_readable(incarnation) && is_filled()
 }
 
-/// The lives whose nodes are stopping and that can be spared: their copies, and their role as orderer. `has_successor`
-/// tells the shards in which that role can be handed over, `waits` the lives that stay a little longer.
+/// The incarnations whose nodes are stopping and that can be spared: their copies, and their role as orderer.
+/// `has_successor` tells the shards in which that role can be handed over, `waits` the incarnations that stay a little
+/// longer.
 pub(super) fn spared(
     map: &Map,
     view: &PlannerView,
@@ -115,29 +116,32 @@ pub(super) fn spared(
 }
 
 /// Whether a shard's other copies would make a quorum only across a broken link.
-fn bridges(map: &Map, view: &PlannerView, placement: &Placement, life: NodeNo) -> bool {
-    let others = || placement.replicas.iter().filter(|r| r.node != life && !r.filling && is_there(map, view, r.node));
+fn bridges(map: &Map, view: &PlannerView, placement: &Placement, incarnation: NodeNo) -> bool {
+    let others =
+        || placement.replicas.iter().filter(|r| r.node != incarnation && !r.filling && is_there(map, view, r.node));
     let apart = others().filter(|r| view.hindered.get(&r.node) >= Some(&Hindrance::BrokenLink)).count();
-    apart > 1 && placement.is_readable(life) && others().count() - (apart - 1) < map.to_serve(placement.replicas.len())
+    apart > 1
+        && placement.is_readable(incarnation)
+        && others().count() - (apart - 1) < map.to_serve(placement.replicas.len())
 }
 
-/// Whether a life is reachable, and has not ended.
+/// Whether an incarnation is reachable, and has not ended.
 pub(super) fn is_there(map: &Map, view: &PlannerView, no: NodeNo) -> bool {
     view.alive.contains(&no) && !is_lost(map, no)
 }
 
-/// Whether a shard needs this life's copy: to lose no data, to be served, or because the others would be better off as
-/// a smaller set.
-pub(super) fn needs(map: &Map, view: &PlannerView, placement: &Placement, life: NodeNo) -> bool {
+/// Whether a shard needs this incarnation's copy: to lose no data, to be served, or because the others would be better
+/// off as a smaller set.
+pub(super) fn needs(map: &Map, view: &PlannerView, placement: &Placement, incarnation: NodeNo) -> bool {
     let set = placement.read_set();
     let is_complete = |r: &Replica| !r.filling && is_there(map, view, r.node);
-    let count = set.iter().filter(|r| r.node != life && is_complete(r)).count();
+    let count = set.iter().filter(|r| r.node != incarnation && is_complete(r)).count();
     let quorum = |copies| map.to_serve(copies);
     let ends_service = count > 0 && count + 1 == quorum(set.len());
     // A set gets smaller only while no copy is down or being filled. Nobody waits for that.
     let may_shrink = set.iter().all(|r| is_complete(r) || is_lost(map, r.node));
     let weakens = may_shrink && count >= quorum(set.len()) && quorum(count) < quorum(set.len());
-    placement.is_readable(life) && (count < map.sources(set.len()) || ends_service || weakens)
+    placement.is_readable(incarnation) && (count < map.sources(set.len()) || ends_service || weakens)
 }
 
 /// Ends the role of copies whose nodes go: they are taken over, or the set gets smaller.

@@ -254,7 +254,7 @@ impl World {
         }
     }
 
-    /// Starts the next life of a node, or its first.
+    /// Starts the next incarnation of a node, or its first.
     fn start(&mut self, n: u16) {
         self.boots += 1;
         let shape = self.shapes[usize::from(n - 1) % self.shapes.len()];
@@ -321,9 +321,9 @@ fn keeps_rules(now: Millis, map: &Map, view: &PlannerView, change: &MapChange) {
     let standing = |no: NodeNo| map.member(no).map_or(Standing::Lost, |m| m.standing);
     let steps = match change {
         MapChange::Steps(steps) => steps,
-        MapChange::GiveUp { life: no, .. } => {
+        MapChange::GiveUp { incarnation: no, .. } => {
             assert!(!view.alive.contains(no) && now - view.down_since[no] >= 5_000);
-            // A life without complete copies is given up early.
+            // An incarnation without complete copies is given up early.
             if !map.placements.iter().any(|p| p.is_readable(*no)) {
                 return;
             }
@@ -403,7 +403,8 @@ fn keeps_rules(now: Millis, map: &Map, view: &PlannerView, change: &MapChange) {
             }
             Transition::Filled { node } => {
                 assert!(view.filled.contains(&(step.shard, placement.epoch, node)) && placement.is_filling(node));
-                // The former life and the nodes that are late must not answer a read with an older epoch together.
+                // The former incarnation and the nodes that are late must not answer a read with an older epoch
+                // together.
                 let late = |r: &&Replica| !r.filling && standing(r.node) != Standing::Lost && !adopted(&&r.node);
                 let late = placement.replicas.iter().filter(late).count();
                 assert!(late == 0 || late + 1 < r, "{late} of {old:?} and a former life may answer");
@@ -465,21 +466,21 @@ proptest! {
         events in events(), quorums in quorums(), shards in 5u32..=8, shapes in shapes(3..=6),
     ) {
         let mut world = World::new(1 << shards, quorums, shapes);
-        let life = |world: &World, n: u16| world.map.life_of(candidate(n, 1).id).map(|m| m.no);
+        let incarnation = |world: &World, n: u16| world.map.life_of(candidate(n, 1).id).map(|m| m.no);
         for event in events {
             match event {
                 Event::Start(n) => world.start(n),
                 Event::Crash(n) => {
                     let now = world.now;
-                    if let Some(no) = life(&world, n) {
+                    if let Some(no) = incarnation(&world, n) {
                         world.down.entry(no).or_insert(now);
                     }
                 }
                 Event::Drain(n, on) => {
-                    life(&world, n).into_iter().for_each(|no| world.apply(&MapChange::Drain(no, on)));
+                    incarnation(&world, n).into_iter().for_each(|no| world.apply(&MapChange::Drain(no, on)));
                 }
                 Event::Remove(n) => {
-                    if let Some(no) = life(&world, n).filter(|_| world.map.present().count() > 1) {
+                    if let Some(no) = incarnation(&world, n).filter(|_| world.map.present().count() > 1) {
                         world.apply(&MapChange::Lose(no));
                         world.down.remove(&no);
                     }
@@ -494,7 +495,7 @@ proptest! {
         }
         // All nodes run, and there are nodes for all copies.
         for n in 1..=12 {
-            match life(&world, n) {
+            match incarnation(&world, n) {
                 None => world.start(n),
                 Some(no) if world.down.contains_key(&no) => world.start(n),
                 Some(_) => {}
@@ -652,7 +653,7 @@ fn a_copy_that_another_is_filled_from_is_not_given_up() {
 
 /// A replaced machine never returns under its own id. The new one at its address proves that it is gone.
 #[test]
-fn a_life_is_over_when_another_node_has_its_address() {
+fn an_incarnation_is_over_when_another_node_has_its_address() {
     let map = three();
     let lost = map.apply(&MapChange::Lose(NodeNo(2))).unwrap();
     assert!(!is_dead(&lost, NodeNo(2)), "given up, and perhaps still running");
@@ -699,7 +700,7 @@ fn released_from(mut map: Map, down: Option<NodeNo>, returns: bool, fills: bool)
         let leaving = [(NodeNo(1), returns)].into();
         let view = PlannerView { adopted, filled, leaving, alive, ..PlannerView::default() };
         match planner.plan(now, &map, &view) {
-            Some(MapChange::Leave { life: NodeNo(1), .. }) => return (map, now - begun),
+            Some(MapChange::Leave { incarnation: NodeNo(1), .. }) => return (map, now - begun),
             Some(change) => map = map.apply(&change).unwrap(),
             None => now = planner.next_deadline().expect("it waits for something"),
         }
@@ -709,14 +710,14 @@ fn released_from(mut map: Map, down: Option<NodeNo>, returns: bool, fills: bool)
 
 #[test]
 fn a_node_that_leaves_for_good_finds_another_taker_if_the_first_one_dies() {
-    let (mut map, [life, taker]) = (follow(cluster(32, Q, &[(100, 0); 5]), &[]).with_log(), [1, 5].map(NodeNo));
+    let (mut map, [incarnation, taker]) = (follow(cluster(32, Q, &[(100, 0); 5]), &[]).with_log(), [1, 5].map(NodeNo));
     for placement in &mut map.placements {
         placement.replicas = [2, 3, 4].map(|no| Replica { node: NodeNo(no), filling: false }).into();
         placement.primary = NodeNo(2);
     }
-    map.placements[0].replicas[2].node = life;
+    map.placements[0].replicas[2].node = incarnation;
     (map.placements[0].stage, map.voters) = (Stage::WriteBoth, [2, 3, 4].map(NodeNo).into());
-    (map.placements[0].joining, map.placements[0].leaving) = (Some(taker), Some(life));
+    (map.placements[0].joining, map.placements[0].leaving) = (Some(taker), Some(incarnation));
     let (map, waited) = released_from(map, Some(taker), false, true);
     let holders = BTreeSet::from_iter(map.placements[0].replicas.iter().map(|replica| replica.node.0));
     assert!(holders == [2, 3, 4].into() && waited < 5000, "after {waited} ms: {:?}", map.placements[0]);
@@ -755,7 +756,7 @@ fn nobody_leaves_on_the_word_of_a_node_that_may_just_have_died() {
             };
             planner.farewells.look(begun, &view);
             match planner.plan(now, &map, &view) {
-                Some(MapChange::Leave { life: NodeNo(1), .. }) => return true,
+                Some(MapChange::Leave { incarnation: NodeNo(1), .. }) => return true,
                 Some(change) => map = map.apply(&change).unwrap(),
                 None => return false,
             }

@@ -20,15 +20,15 @@ pub(super) fn voters(now: Millis, map: &Map, view: &PlannerView, spared: &[NodeN
     if !map.next_voters.is_empty() {
         return Some(MapChange::VotersDone);
     }
-    let life = |seat: &NodeNo| map.last_seated(*seat);
+    let incarnation = |seat: &NodeNo| map.last_seated(*seat);
     let takes_part = |m: &&Member| matches!(m.standing, Standing::Up | Standing::Away);
     let holders = map.holders();
     let staying = map.present().filter(|m| view.stays(m.no) && holders.contains(&m.no)).count();
     // A voter that will return keeps its vote, unless its absence would block changes; or would do so after one more
     // failure, which three other voters could bear.
-    let keeps_vote = |life: NodeNo| {
-        let spare = map.spare_votes(&map.voters, |no| no != life && view.alive.contains(&no));
-        decides_without(map, view, life) && (staying < 3 || spare != Some(0))
+    let keeps_vote = |incarnation: NodeNo| {
+        let spare = map.spare_votes(&map.voters, |no| no != incarnation && view.alive.contains(&no));
+        decides_without(map, view, incarnation) && (staying < 3 || spare != Some(0))
     };
     let goes = |m: &Member| view.leaving.get(&m.no).is_some_and(|&returns| !returns || !keeps_vote(m.no));
     // A voter that is down is waited for, unless other nodes have taken all its places.
@@ -38,11 +38,11 @@ pub(super) fn voters(now: Millis, map: &Map, view: &PlannerView, spared: &[NodeN
         view.down_since.get(&m.no).is_some_and(|&since| since + VOTER_AWAY_MS <= now && !is_awaited || is_replaced(m))
     };
     let stays = |m: &&Member| takes_part(m) && !goes(m) && !is_missed(m);
-    let mut kept: Vec<&Member> = map.voters.iter().filter_map(life).filter(stays).collect();
+    let mut kept: Vec<&Member> = map.voters.iter().filter_map(incarnation).filter(stays).collect();
     kept.sort_by_key(|m| (!view.alive.contains(&m.no), m.seat));
     // If all current voters are new too, the cluster has just been founded. Three voters that may leave are then
     // better than one.
-    let all_fresh = map.voters.iter().filter_map(life).all(|m| view.fresh.contains(&m.no));
+    let all_fresh = map.voters.iter().filter_map(incarnation).all(|m| view.fresh.contains(&m.no));
     let may_vote = |m: &&Member| {
         m.standing == Standing::Up && view.stays(m.no) && holders.contains(&m.no) && !map.voters.contains(&m.seat)
     };

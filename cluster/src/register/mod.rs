@@ -75,9 +75,9 @@ pub struct Ballot {
     pub counter: u64,
     /// The seat of the node that made the attempt; 0 if it has none yet.
     pub node: NodeNo,
-    /// A number that belongs to one life of one node. It is needed because a restarted node counts from the
+    /// A number that belongs to one incarnation of one node. It is needed because a restarted node counts from the
     /// beginning again, and several nodes may not have seats yet.
-    pub life: u64,
+    pub incarnation: u64,
 }
 
 /// Messages between proposers and voters. Answers repeat the ballot that they answer.

@@ -155,7 +155,7 @@ struct Accepting {
 pub struct Proposer<R: Rules> {
     pub(crate) rules: R,
     node: NodeNo,
-    life: u64,
+    incarnation: u64,
     random: u64,
     /// The highest counter seen in any ballot.
     highest: u64,
@@ -178,14 +178,14 @@ fn is_quorum(config: &VoterSet, said: impl Fn(NodeNo) -> bool) -> bool {
 }
 
 impl<R: Rules> Proposer<R> {
-    /// A proposer for one life of a node; see [`Ballot::life`]. `hint` is any value that a voter has accepted,
-    /// such as this node's own after a restart: its voters are asked first. `seed` is for the random pauses.
-    pub fn new(rules: R, node: NodeNo, life: u64, seed: u64, hint: Option<&[u8]>) -> Proposer<R> {
+    /// A proposer for one incarnation of a node; see [`Ballot::incarnation`]. `hint` is any value that a voter has
+    /// accepted, such as this node's own after a restart: its voters are asked first. `seed` is for the random pauses.
+    pub fn new(rules: R, node: NodeNo, incarnation: u64, seed: u64, hint: Option<&[u8]>) -> Proposer<R> {
         let known = hint.and_then(|value| read(&rules, value.to_vec()));
         Proposer {
             rules,
             node,
-            life,
+            incarnation,
             random: seed,
             highest: 0,
             ballot: Ballot::default(),
@@ -199,8 +199,8 @@ impl<R: Rules> Proposer<R> {
         }
     }
 
-    /// Sets this node's seat, once the map has given it one. Ballots of one life never repeat, so it may change at
-    /// any time.
+    /// Sets this node's seat, once the map has given it one. Ballots of one incarnation never repeat, so it may change
+    /// at any time.
     pub fn set_node(&mut self, node: NodeNo) {
         self.node = node;
     }
@@ -388,7 +388,7 @@ impl<R: Rules> Proposer<R> {
             (None, _) => return self.finish(ProposalOutcome::Unavailable, out),
         };
         self.highest = self.highest.saturating_add(1);
-        self.ballot = Ballot { counter: self.highest, node: self.node, life: self.life };
+        self.ballot = Ballot { counter: self.highest, node: self.node, incarnation: self.incarnation };
         let mut preparing = Preparing {
             until: now.mono + ATTEMPT_MS,
             config: VoterSet::default(),

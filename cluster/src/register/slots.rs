@@ -145,11 +145,11 @@ pub fn decode_state(mut bytes: &[u8]) -> Option<AcceptorState> {
 fn put_ballot(bytes: &mut Vec<u8>, ballot: Ballot) {
     bytes.extend_from_slice(&ballot.counter.to_le_bytes());
     bytes.extend_from_slice(&ballot.node.0.to_le_bytes());
-    bytes.extend_from_slice(&ballot.life.to_le_bytes());
+    bytes.extend_from_slice(&ballot.incarnation.to_le_bytes());
 }
 
 fn ballot_of(rest: &mut &[u8]) -> Option<Ballot> {
-    Some(Ballot { counter: take_u64(rest)?, node: NodeNo(take_u16(rest)?), life: take_u64(rest)? })
+    Some(Ballot { counter: take_u64(rest)?, node: NodeNo(take_u16(rest)?), incarnation: take_u64(rest)? })
 }
 
 #[cfg(test)]
@@ -157,7 +157,7 @@ mod tests {
     use super::*;
 
     fn state(counter: u64) -> AcceptorState {
-        let ballot = Ballot { counter, node: NodeNo(3), life: 7 };
+        let ballot = Ballot { counter, node: NodeNo(3), incarnation: 7 };
         AcceptorState { promised: ballot, accepted: Some((ballot, vec![counter as u8; 40])) }
     }
 

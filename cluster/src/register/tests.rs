@@ -13,7 +13,7 @@ fn at(mono: u64) -> Now {
 }
 
 fn ballot(counter: u64, node: u16) -> Ballot {
-    Ballot { counter, node: NodeNo(node), life: 1 }
+    Ballot { counter, node: NodeNo(node), incarnation: 1 }
 }
 
 fn proposer(node: u16, known: &Value) -> Proposer<Plain> {
@@ -437,11 +437,11 @@ fn voters_without_a_common_group_may_not_follow() {
 }
 
 #[test]
-fn lives_and_nodes_never_make_the_same_ballot() {
+fn incarnations_and_nodes_never_make_the_same_ballot() {
     let value = Value::first(&[1]);
-    let first = |node, life| {
+    let first = |node, incarnation| {
         let mut out = Vec::new();
-        let mut proposer = Proposer::new(Plain, NodeNo(node), life, 42, Some(&value.encode()));
+        let mut proposer = Proposer::new(Plain, NodeNo(node), incarnation, 42, Some(&value.encode()));
         proposer.read(at(0), PATIENCE, &mut out).expect("not busy");
         ballot_sent(&out)
     };

@@ -214,7 +214,7 @@ mod tests {
         term: 1,
         layout: 0,
         patience_ms: 1,
-        life: NodeNo(1),
+        incarnation: NodeNo(1),
         anchor: ShardId(0),
     };
 

@@ -24,7 +24,7 @@ use gridkv_engine::Millis;
 use gridkv_engine::database::Database;
 use gridkv_engine::hash::{KeyHash, Keyspace, ShardId};
 use gridkv_engine::record::MAX_KEY_LEN;
-use gridkv_engine::store::{LentEntry, MovingKeys};
+use gridkv_engine::store::{MovingKeys, RemoteEntry};
 use gridkv_engine::together::layout::{self, GroupLayout, LAYOUT_SHARD};
 
 use super::coordinator::{TxnWork, WantedLocks, WorkVerdict};
@@ -68,7 +68,7 @@ pub trait LayoutHost {
     fn share(
         &mut self,
         place: ShardId,
-        changes: Vec<LentEntry>,
+        changes: Vec<RemoteEntry>,
         layout: &GroupLayout,
     ) -> impl Future<Output = Result<ShardShare<'static>, String>>;
 }
@@ -180,7 +180,7 @@ impl<'a, H: LayoutHost> LayoutWork<'a, H> {
             return Ok(WorkVerdict::Over);
         }
         layout.version = next_version(before.version, self.host.losses());
-        let changes = copies.into_iter().map(|shard| LentEntry::of_layout(shard, &layout, false)).collect();
+        let changes = copies.into_iter().map(|shard| RemoteEntry::of_layout(shard, &layout, false)).collect();
         self.commit(layout, changes).await
     }
 
@@ -223,9 +223,10 @@ impl<'a, H: LayoutHost> LayoutWork<'a, H> {
         let has_floor = !(entries.is_empty() && self.planted.has(Bug::NoFloorWithoutKeys));
         // The copy comes first, so that a reader of the change feed never sees the removals.
         let passed = (self.sources.start..=source_of(&before).0).map(ShardId);
-        let mut changes = Vec::from_iter(passed.map(|shard| LentEntry::of_layout(shard, &layout, has_floor)));
-        changes
-            .extend((self.sources.start != LAYOUT_SHARD.0).then(|| LentEntry::of_layout(LAYOUT_SHARD, &layout, false)));
+        let mut changes = Vec::from_iter(passed.map(|shard| RemoteEntry::of_layout(shard, &layout, has_floor)));
+        changes.extend(
+            (self.sources.start != LAYOUT_SHARD.0).then(|| RemoteEntry::of_layout(LAYOUT_SHARD, &layout, false)),
+        );
         for (target, entry) in entries.into_iter().filter_map(|entry| Some((before.target_of(&entry.key)?, entry))) {
             let [removal, arrival] = entry.renamed(target);
             changes.extend((!self.planted.has(Bug::SourceKeepsKeys)).then_some(removal));
@@ -234,8 +235,8 @@ impl<'a, H: LayoutHost> LayoutWork<'a, H> {
         self.commit(layout, changes).await
     }
 
-    async fn commit(&mut self, layout: GroupLayout, changes: Vec<LentEntry>) -> Result<WorkVerdict, String> {
-        let (mut by_place, mut shares) = (BTreeMap::<ShardId, Vec<LentEntry>>::new(), BTreeMap::new());
+    async fn commit(&mut self, layout: GroupLayout, changes: Vec<RemoteEntry>) -> Result<WorkVerdict, String> {
+        let (mut by_place, mut shares) = (BTreeMap::<ShardId, Vec<RemoteEntry>>::new(), BTreeMap::new());
         for change in changes {
             by_place.entry(self.host.place(self.host.keyspace().locate(&change.key))).or_default().push(change);
         }

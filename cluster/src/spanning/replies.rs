@@ -77,8 +77,8 @@ mod tests {
     const PLACE: (ShardId, u64) = (ShardId(1), 5);
 
     fn txn(number: u64) -> TxnTry {
-        let (life, anchor) = (NodeNo(1), ShardId(0));
-        TxnTry { coordinator: 7, number, age: 1, term: 1, layout: 0, patience_ms: 800, life, anchor }
+        let (incarnation, anchor) = (NodeNo(1), ShardId(0));
+        TxnTry { coordinator: 7, number, age: 1, term: 1, layout: 0, patience_ms: 800, incarnation, anchor }
     }
 
     #[test]

@@ -6,7 +6,7 @@
 //!                                             Release  share
 //!                                             Stage    u32 number │ a piece
 //!                                             Resolve  u16 shard, if only its share is wanted
-//!   try      u64 coordinator, number, age, term, layout │ u32 patience │ u16 life, anchor
+//!   try      u64 coordinator, number, age, term, layout │ u32 patience │ u16 incarnation, anchor
 //!   scope    u8 is whole │ field: check │ u32 count │ a field for each key
 //!   share    u8 kind │ field          shares   for each: u16 shard │ share          field   u32 length │ bytes
 //!   reply    u8 kind │ the rest
@@ -51,8 +51,8 @@ pub struct TxnTry {
     /// For how long a primary waits for its next step. Only bulk work asks for a long and odd time: the length
     /// alone cannot tell, because it also grows in an outage.
     pub patience_ms: u32,
-    /// The life of its coordinator's node.
-    pub life: NodeNo,
+    /// The incarnation of its coordinator's node.
+    pub incarnation: NodeNo,
     /// The shard that decides.
     pub anchor: ShardId,
 }
@@ -92,13 +92,22 @@ impl TxnTry {
             [self.coordinator, self.number, self.age, self.term, self.layout].map(u64::to_le_bytes).as_flattened(),
         );
         to.extend(self.patience_ms.to_le_bytes());
-        to.extend([self.life.0, self.anchor.0].map(u16::to_le_bytes).as_flattened());
+        to.extend([self.incarnation.0, self.anchor.0].map(u16::to_le_bytes).as_flattened());
     }
 
     pub(super) fn take(from: &mut &[u8]) -> Option<TxnTry> {
         let [coordinator, number, age, term, layout] = take_numbers(from)?;
-        let (patience_ms, life) = (take_u32(from)?, NodeNo(take_u16(from)?));
-        Some(TxnTry { coordinator, number, age, term, layout, patience_ms, life, anchor: ShardId(take_u16(from)?) })
+        let (patience_ms, incarnation) = (take_u32(from)?, NodeNo(take_u16(from)?));
+        Some(TxnTry {
+            coordinator,
+            number,
+            age,
+            term,
+            layout,
+            patience_ms,
+            incarnation,
+            anchor: ShardId(take_u16(from)?),
+        })
     }
 }
 

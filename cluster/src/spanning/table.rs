@@ -250,7 +250,7 @@ impl LockTables {
         {
             let (field, due_at) = (field_of(kind, &txn), now + Millis::from(txn.patience_ms).min(MOST_PATIENCE_MS));
             let mut seen = before.get(&field).copied().unwrap_or(SeenTry { txn, due_at, report_at: 0 });
-            if txn.life != view.me && !view.is_alive(txn.life) {
+            if txn.incarnation != view.me && !view.is_alive(txn.incarnation) {
                 seen.due_at = seen.due_at.min(now);
             }
             if seen.due_at.max(seen.report_at) <= now {
@@ -439,7 +439,7 @@ fn stage(place: &mut StepPlace<'_>, txn: &TxnTry, number: u32, piece: &[u8]) -> 
 pub(crate) fn has_bulk_lock(store: &mut Store, shard: ShardId, view: &View) -> bool {
     let fields = store.ledger(shard).into_iter().flat_map(|ledger| ledger.iter().take(FEW_FIELDS));
     let mut tries = fields.filter(|field| matches!(field.name.first(), Some(&(b'k' | HOLDER)))).filter_map(try_in);
-    tries.any(|txn| txn.is_bulk() && (txn.life == view.me || view.is_alive(txn.life)))
+    tries.any(|txn| txn.is_bulk() && (txn.incarnation == view.me || view.is_alive(txn.incarnation)))
 }
 
 /// The keys that a try has locked, if the store shows that.

@@ -8,7 +8,7 @@ use std::task::{Context, Poll, Waker};
 use gridkv_engine::Millis;
 use gridkv_engine::backend::Registry;
 use gridkv_engine::hash::ShardId;
-use gridkv_engine::store::{LentEntry, Store, StoreConfig};
+use gridkv_engine::store::{RemoteEntry, Store, StoreConfig};
 use gridkv_engine::together::layout::GroupLayout;
 use proptest::prelude::*;
 
@@ -54,7 +54,7 @@ impl LonePrimary {
     /// The first try of a transaction of this age, whose anchor is this shard.
     fn txn(&self, age: u64) -> TxnTry {
         let (term, anchor) = (self.term, self.shard);
-        TxnTry { coordinator: age, number: 1, age, term, layout: 0, patience_ms: 800, life: NodeNo(2), anchor }
+        TxnTry { coordinator: age, number: 1, age, term, layout: 0, patience_ms: 800, incarnation: NodeNo(2), anchor }
     }
 
     #[track_caller]
@@ -180,7 +180,7 @@ fn a_lock_is_overdue_after_its_patience_or_with_its_coordinator_and_then_stuck()
     assert_eq!(primary.tick(999), [OverdueTxn { txn, shard }]);
     assert_eq!(Vec::from_iter(primary.tables.stuck(primary.now)), [StuckLock { shard: shard.0, anchor: 9, ms: 1000 }]);
     primary.term += 1;
-    primary.view.alive.remove(&txn.life);
+    primary.view.alive.remove(&txn.incarnation);
     assert_eq!(primary.tick(0), [OverdueTxn { txn, shard }]);
 }
 
@@ -196,8 +196,8 @@ impl TxnHost for SlowShards {
     }
 
     fn new_try(&mut self, anchor: ShardId, patience_ms: u32) -> Option<TxnTry> {
-        let (number, life) = (self.now, NodeNo(1));
-        Some(TxnTry { coordinator: 1, number, age: 1, term: 1, layout: 0, patience_ms, life, anchor })
+        let (number, incarnation) = (self.now, NodeNo(1));
+        Some(TxnTry { coordinator: 1, number, age: 1, term: 1, layout: 0, patience_ms, incarnation, anchor })
     }
 
     async fn ask(&mut self, steps: Vec<(ShardId, Vec<u8>)>) -> Vec<StepResult> {
@@ -304,7 +304,7 @@ fn tries_over_many_shards_ask_only_the_shard_of_their_rival_until_it_is_free() {
 #[test]
 fn a_try_below_the_floor_gets_no_key_and_may_still_be_decided_there() {
     let mut primary = LonePrimary::new();
-    let copy = LentEntry::of_layout(primary.shard, &GroupLayout { version: 4, ..GroupLayout::default() }, true);
+    let copy = RemoteEntry::of_layout(primary.shard, &GroupLayout { version: 4, ..GroupLayout::default() }, true);
     primary.store.take_over(copy, 1).unwrap();
     let [old, new] = [3, 4].map(|layout| TxnTry { layout, ..primary.txn(layout) });
     primary.says(&old, TxnStep::Lock(keys("a")), StepReply::Moved);
@@ -333,7 +333,7 @@ fn steps_replies_and_the_ledger_have_their_recorded_bytes() {
         term: 4,
         layout: 9,
         patience_ms: 5,
-        life: NodeNo(6),
+        incarnation: NodeNo(6),
         anchor: ShardId(7),
     };
     let steps = [

@@ -6,7 +6,7 @@ use gridkv_engine::backend::Registry;
 use gridkv_engine::collection::{CollectionKind, Element};
 use gridkv_engine::database::Database;
 use gridkv_engine::hash::{KeyHash, Keyspace, ShardCount, ShardId};
-use gridkv_engine::store::{Growth, LentEntry, Store, StoreConfig};
+use gridkv_engine::store::{Growth, RemoteEntry, Store, StoreConfig};
 use gridkv_engine::together::layout::{GroupLayout, LearnedRule, RuleMove, RuleNote, RuleSet};
 
 use crate::recorded::{assert_each_variant, assert_recorded};
@@ -48,14 +48,14 @@ fn a_copy_of_the_layout_has_its_recorded_bytes() {
             barred_until: 13,
         }],
     };
-    let copy = LentEntry::of_layout(ShardId(14), &layout, true);
+    let copy = RemoteEntry::of_layout(ShardId(14), &layout, true);
     assert_eq!(copy.layout().as_ref(), Some(&layout));
-    assert_recorded("layouts-8.txt", &[copy], LentEntry::write);
+    assert_recorded("layouts-8.txt", &[copy], RemoteEntry::write);
 
     layout.moves[0].rules.apart = layout.moves[0].rules.learned.clone();
-    let copy = LentEntry::of_layout(ShardId(14), &layout, true);
+    let copy = RemoteEntry::of_layout(ShardId(14), &layout, true);
     assert_eq!(copy.layout(), Some(layout));
-    assert_recorded("layouts-9.txt", &[copy], LentEntry::write);
+    assert_recorded("layouts-9.txt", &[copy], RemoteEntry::write);
 }
 
 #[test]
@@ -77,7 +77,7 @@ fn lent_entries_and_their_changes_have_their_recorded_bytes() {
         add(store, b"edited", b"b");
         add(store, b"new", b"b");
     });
-    assert_recorded("lent-entries-8.txt", &[lent, changed].concat(), LentEntry::write);
+    assert_recorded("lent-entries-8.txt", &[lent, changed].concat(), RemoteEntry::write);
 }
 
 #[test]

@@ -53,7 +53,7 @@ pub(crate) fn envelope(body: Body) -> Envelope {
 }
 
 pub(crate) fn messages() -> Vec<Body> {
-    let (ballot, ticket) = (Ballot { counter: 5, node: NodeNo(6), life: 7 }, Ticket { boot: 3, at: 17 });
+    let (ballot, ticket) = (Ballot { counter: 5, node: NodeNo(6), incarnation: 7 }, Ticket { boot: 3, at: 17 });
     let register = |message| Body::Register { to: NodeNo(1), from: NodeNo(2), message };
     let (joiner, instance) = (candidate(2, NodeStorage::UsedDisk), Instance { id: NodeId(9), boot: 10 });
     let (heard, follows, at) = (Some((instance, 11)), Some((instance, 13)), joiner.peer);

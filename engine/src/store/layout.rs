@@ -2,7 +2,7 @@
 //!
 //! Not here: how the copies stay out of counts and walks. They are hidden like a ledger (`ledger.rs`).
 
-use super::{LentEntry, Store, StoreError};
+use super::{RemoteEntry, Store, StoreError};
 use crate::Millis;
 use crate::database::Database;
 use crate::hash::{KeyHash, ShardId};
@@ -14,13 +14,13 @@ const LOOKED_AT: usize = 4096;
 const MOVED_KEYS: usize = 256;
 const MOVED_BYTES: usize = 1 << 20;
 /// The entries of a shard from which its sizes are estimated.
-const SURVEYED: usize = 1024;
+const COUNTED: usize = 1024;
 
 /// The keys of one step of a move.
 #[derive(Debug, Default)]
 pub struct MovingKeys {
     /// Under their old names.
-    pub entries: Vec<LentEntry>,
+    pub entries: Vec<RemoteEntry>,
     /// The position behind them; `None` after the last shard.
     pub next: Option<KeyHash>,
 }
@@ -131,9 +131,9 @@ impl Store {
     }
 
     /// Estimates what a shard has of each set of rules. It is exact for a small shard.
-    pub fn survey(&mut self, shard: ShardId, rules: &[RuleSet]) -> Vec<GroupSize> {
+    pub fn census(&mut self, shard: ShardId, rules: &[RuleSet]) -> Vec<GroupSize> {
         let (mut found, mut looked) = (Vec::new(), 0);
-        self.list_keys(shard, KeyHash::MIN, SURVEYED, 0, &mut |hash, entry, _| {
+        self.list_keys(shard, KeyHash::MIN, COUNTED, 0, &mut |hash, entry, _| {
             let (database, key) = Database::of(entry.key);
             looked += 1;
             let sets = (0..rules.len()).filter(|nth| rules[*nth].has(database, key));
@@ -159,7 +159,7 @@ mod tests {
 
     fn copy(store: &mut Store, shard: u16, version: u64, has_given_keys: bool) {
         let layout = GroupLayout { version, ..GroupLayout::of_setting(&TogetherRules::NONE, store.keyspace()) };
-        store.take_over(LentEntry::of_layout(ShardId(shard), &layout, has_given_keys), 1).unwrap();
+        store.take_over(RemoteEntry::of_layout(ShardId(shard), &layout, has_given_keys), 1).unwrap();
     }
 
     #[test]

@@ -120,8 +120,8 @@ pub use budget::LiftedLimits;
 pub use budget::MemoryBudget;
 pub use captures::{CaptureQuestion, CaptureStart};
 pub use collections::{
-    ChangeRehearsal, CollectionWriter, Growth, KeyLoan, LentEntry, MirroredChange, OpenCollection, PendingCollections,
-    PieceOutcome, PiecePlace,
+    ChangeRehearsal, CollectionWriter, Growth, MirroredChange, OpenCollection, PendingCollections, PieceOutcome,
+    PiecePlace, RemoteEntry, ScratchKeys,
 };
 pub use counters::StoreStats;
 pub(crate) use entries::with_loaded;
@@ -562,7 +562,7 @@ impl Store {
         self.describe(hash, key, now).map(|entry| entry.meta.version)
     }
 
-    /// Sets this node's number for new versions. Each life needs a new number, so that no version names two
+    /// Sets this node's number for new versions. Each incarnation needs a new number, so that no version names two
     /// writes.
     pub fn set_node(&mut self, node: u16) {
         self.config.node = node;

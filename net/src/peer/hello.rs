@@ -38,7 +38,7 @@ pub struct PeerIdentity {
     pub number: u16,
     /// Its lasting id.
     pub node: u128,
-    /// The number of its life, greater than that of every earlier life.
+    /// The number of its incarnation, greater than that of every earlier incarnation.
     pub boot: u64,
     /// Number of shards of the key space.
     pub shards: u16,

@@ -11,7 +11,7 @@ use gridkv_engine::Millis;
 use gridkv_engine::disk::JointChange;
 use rtrb::{Consumer, Producer, RingBuffer};
 
-use super::{BatchedRun, SequenceBallot, SequenceBell, Sequencer, VoteWishes};
+use super::{BatchedRun, SequenceBallot, SequenceBell, Sequencer, VoteConditions};
 use crate::frame::Batch;
 use crate::mesh::{CoreId, LANE_BATCHES};
 use crate::signal::Signal;
@@ -99,8 +99,8 @@ impl SequenceLanes {
 
     /// What a core wants to vote on.
     #[inline]
-    pub fn wishes_of(&self, core: CoreId) -> &VoteWishes {
-        &self.outgoing[core.index()].bell.wishes
+    pub fn conditions_of(&self, core: CoreId) -> &VoteConditions {
+        &self.outgoing[core.index()].bell.conditions
     }
 
     /// Gives a batch to its members, which have room. Then vote, and [announce](SequenceLanes::announce) it. Returns
@@ -110,7 +110,7 @@ impl SequenceLanes {
         for to in &batch.members {
             self.outgoing[to.index()].ring.push(batch.clone()).expect("room was seen, and there is one producer");
         }
-        let is_unasked = |to: &CoreId| self.wishes_of(*to).guards_against(layout) && !batch.voters.contains(to);
+        let is_unasked = |to: &CoreId| self.conditions_of(*to).guards_against(layout) && !batch.voters.contains(to);
         fence(Ordering::SeqCst);
         !batch.writes || !batch.members.iter().any(is_unasked)
     }

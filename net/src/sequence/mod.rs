@@ -1,7 +1,7 @@
 //! One order for all steps that span several cores of a node, without a lock.
 //!
 //! ```text
-//!   sender      gives each member its part ─▶ votes, usually as the only voter (`wishes`)
+//!   sender      gives each member its part ─▶ votes, usually as the only voter (`conditions`)
 //!   last voter  rings the members' bells ─▶ draws the next number
 //!   member      reads its bell ─▶ reads the last number ─▶ takes its parts ─▶ runs those up to that number, in order
 //! ```
@@ -22,9 +22,9 @@
 //!
 //! Reference: the independent transactions of Cowling and Liskov, "Granola" (USENIX ATC 2012).
 
+mod conditions;
 mod lanes;
 mod runs;
-mod wishes;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -32,9 +32,9 @@ use std::sync::atomic::Ordering::SeqCst;
 
 use gridkv_engine::Millis;
 
+pub use conditions::{DataOutline, VoteConditions};
 pub use lanes::{SequenceLanes, SequencedBatch};
 pub use runs::{BatchedRun, ClusterSequencer, KEYS_OF_MGET, RunCosts, RunRefusal, RunTerms};
-pub use wishes::{DataOutline, VoteWishes};
 
 /// Most runs that share a ballot. A *run* is one connection's plain commands in a row.
 pub const MOST_RUNS: u8 = 48;
@@ -119,7 +119,7 @@ pub struct SequenceBell {
     /// The rings for which the core has done all.
     answered: AtomicU64,
     /// The runs on which the core wants to vote.
-    pub wishes: VoteWishes,
+    pub conditions: VoteConditions,
 }
 
 impl SequenceBell {

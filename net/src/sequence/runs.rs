@@ -103,7 +103,7 @@ pub struct RunTerms {
     /// The cores with a cluster's primaries, if it goes to the sequencer. Each request then has the keys of one.
     pub remote_cores: Option<PrimaryCores>,
     /// Whether one of its commands needs several of those at once. It then goes whole, as if to one core.
-    pub needs_loans: bool,
+    pub needs_remote_reads: bool,
     /// Whether it has a single command or transaction, which needs no run to keep other clients out.
     pub is_lone: bool,
 }
@@ -116,7 +116,7 @@ impl RunTerms {
     }
 
     pub(crate) fn clear(&mut self) {
-        (self.firm, self.costs, self.needs_loans) = Default::default();
+        (self.firm, self.costs, self.needs_remote_reads) = Default::default();
         self.wholes.clear();
     }
 }

@@ -172,7 +172,7 @@ impl Session {
             "quit" => self.close(),
             "select" => self.client.database = numbered(args[1], back.databases())?,
             "scancluster" => self.client.scans_cluster = true,
-            "replconf" => self.client.sync_wish.note(&args[1..])?,
+            "replconf" => self.client.sync_options.note(&args[1..])?,
             "client|setname" => self.client.name = plain_text(args[2]).ok_or(ODD_NAME)?,
             "client|setinfo" => self.set_info(args)?,
             "client|no-evict" => self.client.no_evict = is_on(args[2])?,
@@ -334,7 +334,7 @@ impl Session {
         self.client.database = Database::FIRST;
         self.client.name.clear();
         (self.client.no_evict, self.client.no_touch, self.client.level) = (false, false, 0);
-        (self.client.scans_cluster, self.client.is_ordered, self.client.sync_wish) = Default::default();
+        (self.client.scans_cluster, self.client.is_ordered, self.client.sync_options) = Default::default();
         back.set_level(0);
         if std::mem::replace(&mut self.reply_mode, ReplyMode::On) != ReplyMode::SkipNext {
             self.say(out, |w| w.simple("RESET"));

@@ -62,7 +62,7 @@ mod scripts;
 pub mod sentinel;
 mod short;
 mod stateless;
-mod sync_wish;
+mod sync_options;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 #[cfg(test)]
@@ -96,7 +96,7 @@ pub use outage::{BEHIND_OUTAGE, is_outage};
 pub use runs::limits as run_limits;
 pub use scripts::{ScriptHome, ScriptTry};
 pub use stateless::{answer_stateless, is_stateless};
-pub use sync_wish::SyncWish;
+pub use sync_options::SyncOptions;
 pub use version::{REDIS_VERSION, RedisVersion};
 
 use backplane::KeyedRequests;
@@ -173,7 +173,7 @@ pub struct Client {
     /// CLIENT ORDERED: its own choice instead of [`SessionLimits::are_pipelines_ordered`].
     pub is_ordered: Option<bool>,
     /// REPLCONF: what it expects of SYNC.
-    pub sync_wish: SyncWish,
+    pub sync_options: SyncOptions,
 }
 
 type CommandLine<'a> = (&'static Spec, &'a [&'a [u8]]);

@@ -199,7 +199,7 @@ impl ClusterPart {
         Now { mono: self.mono(), wall: unix_ms() }
     }
 
-    /// The life that this core has adopted.
+    /// The incarnation that this core has adopted.
     pub(crate) fn me(&self) -> NodeNo {
         self.shards.view().me
     }

@@ -92,7 +92,7 @@ impl ClusterPart {
             }
             ControlNews::Busy(notice) => {
                 // A node that has greeted before its admission had no number yet.
-                let busy = self.shards.view().map.member(notice.life).filter(|_| notice.has_busy_core());
+                let busy = self.shards.view().map.member(notice.incarnation).filter(|_| notice.has_busy_core());
                 links.excuse(|peer| busy.is_some_and(|member| member.about.id.0 == peer.node));
                 let now = self.mono();
                 self.shards.log_mut().into_iter().for_each(|log| log.on_busy(now, &notice));

@@ -15,7 +15,7 @@ use super::{ClusterPart, CopyCounts};
 use crate::data::CoreState;
 use crate::data::gate::Gate;
 use crate::messages::LinkEnding;
-use crate::messages::letter::FRAME_HEAD;
+use crate::messages::broker_message::FRAME_HEAD;
 
 impl ClusterPart {
     /// Checks whether a node that dials may have a link.
@@ -52,8 +52,8 @@ impl ClusterPart {
     }
 
     fn on_message(&mut self, state: &mut CoreState, links: &Links, from: NodeNo, bytes: &[u8]) {
-        if let Some(letters) = bytes.strip_prefix(FRAME_HEAD) {
-            return state.messages.on_frame(from.0, letters);
+        if let Some(broker_messages) = bytes.strip_prefix(FRAME_HEAD) {
+            return state.messages.on_frame(from.0, broker_messages);
         }
         // Until both nodes have the same map, their modes may differ. The sender repeats what matters.
         if is_log_message(bytes) != self.is_logged() {
@@ -79,7 +79,8 @@ impl ClusterPart {
         }
     }
 
-    /// The life that has greeted on a link, unless it is no member, or its number is another life's in the map.
+    /// The incarnation that has greeted on a link, unless it is no member, or its number is another incarnation's in
+    /// the map.
     #[inline]
     fn life_of(&self, peer: &PeerIdentity) -> Option<NodeNo> {
         let (no, map) = (NodeNo(peer.number), &self.shards.view().map);
@@ -183,10 +184,10 @@ impl ClusterPart {
         self.routes.brokers = reached;
     }
 
-    /// Hangs up on the nodes that have left, and passes the broker's letters to the other links. They leave half of a
+    /// Hangs up on the nodes that have left, and passes the broker's messages to the other links. They leave half of a
     /// link's queue to replication.
     #[inline]
-    pub(crate) fn send_letters(&mut self, state: &mut CoreState, links: &mut Links) {
+    pub(crate) fn send_broker_messages(&mut self, state: &mut CoreState, links: &mut Links) {
         if self.routes.has_departed() {
             self.routes.leave_departed(self.mono(), links);
             if self.routes.brokers.keys().any(|node| !self.routes.knows(*node)) {

@@ -59,9 +59,9 @@ use super::{
 use crate::config::MAX_REPLICATED_VALUE;
 use crate::config::settings::Settings;
 use crate::data::atomic::WorkError;
-use crate::data::atomic::lending::KeysOnLoan;
+use crate::data::atomic::remote_reads::RemoteRead;
 use crate::data::blocked::is_attempt;
-use crate::data::moved::{MOVED, STILL_MOVING};
+use crate::data::moved::STILL_MOVING;
 use crate::data::room;
 use crate::data::run::CallSender;
 use crate::data::run::whole::writes;
@@ -136,7 +136,7 @@ pub(crate) struct ShareTerms {
 pub(crate) struct ShareAnswer {
     pub(crate) bytes: Vec<u8>,
     /// What a copy on this node has lent.
-    pub(crate) lent: Option<KeysOnLoan>,
+    pub(crate) lent: Option<RemoteRead>,
     /// That of the bytes, if they are limited.
     pub(crate) memory: Option<Reservation>,
 }
@@ -628,7 +628,7 @@ impl DirectRequests {
     }
 
     /// Keeps what this core's copy lends to a pending read.
-    pub(super) fn keep_lent(&mut self, token: u64, lent: KeysOnLoan) {
+    pub(super) fn keep_lent(&mut self, token: u64, lent: RemoteRead) {
         self.shares[token as u32 as usize].1.lent = Some(lent);
     }
 }

@@ -131,7 +131,7 @@ impl RequestRunner for LogRunner<'_> {
         piece.end
     }
 
-    fn needs_loans(&mut self, store: &mut Store, piece: &[u8]) -> bool {
+    fn needs_remote_reads(&mut self, store: &mut Store, piece: &[u8]) -> bool {
         LogRunner::runs_on_loan(store, piece)
     }
 

@@ -14,7 +14,7 @@ use gridkv_engine::coding::push_field;
 use gridkv_engine::command::{AtomicRole, Flags, Property, Spec};
 use gridkv_engine::database::{Database, DatabaseSet};
 use gridkv_engine::hash::KeyHash;
-use gridkv_engine::store::LentEntry;
+use gridkv_engine::store::RemoteEntry;
 use gridkv_engine::together::layout::{self, GroupLayout, LAYOUT_SHARD};
 use gridkv_net::request::packed::{Transaction, WatchedState, fields};
 use gridkv_net::resp::Protocol;
@@ -23,9 +23,9 @@ use super::encoding::MALFORMED;
 use super::runner::{LogRunner, wrong_clock};
 use super::{MAX_MESSAGE, plan};
 use crate::data::atomic::distant::{self, DistantSteps};
-use crate::data::atomic::lending::{KeyListing, KeysOnLoan, LoanRefusal};
+use crate::data::atomic::remote_reads::{KeyListing, RemoteRead, RemoteReadRefusal};
 use crate::data::atomic::{AtomicWork, ROUND_BYTES, ROUND_SLICE, foresee};
-use crate::data::layout::{ShardSurvey, is_too_large, sweep};
+use crate::data::layout::{ShardCensus, is_too_large, sweep};
 use crate::data::pace::SLICE;
 use crate::data::run::{CallSender, Runner, ShardPast, StoreRole, WorkPart};
 use crate::data::share::{
@@ -131,17 +131,17 @@ impl LogRunner<'_> {
             }
             ShareRequest::Sweep(layout) => {
                 if let Some(layout) = GroupLayout::read(layout).filter(|layout| source_of(layout) == run.shard) {
-                    let fits = |loan: &KeysOnLoan| !is_too_large(loan);
-                    let loan = sweep(run.store, &layout).map_err(LoanRefusal::Failed);
+                    let fits = |loan: &RemoteRead| !is_too_large(loan);
+                    let loan = sweep(run.store, &layout).map_err(RemoteReadRefusal::Failed);
                     self.give(
-                        loan.and_then(|loan| Some(loan).filter(fits).ok_or(LoanRefusal::TooLarge)),
+                        loan.and_then(|loan| Some(loan).filter(fits).ok_or(RemoteReadRefusal::TooLarge)),
                         run.token,
                         reply,
                     );
                 }
             }
-            ShareRequest::Survey(question) => {
-                ShardSurvey::of((run.store, self.ending.accounts.settings), run.shard, question, run.wall).write(reply);
+            ShareRequest::Census(question) => {
+                ShardCensus::of((run.store, self.ending.accounts.settings), run.shard, question, run.wall).write(reply);
             }
             _ => {}
         }
@@ -276,24 +276,24 @@ impl LogRunner<'_> {
             fields(listings).and_then(|all| all.into_iter().map(KeyListing::read).collect::<Option<Vec<_>>>());
         let Some(listings) = listings.filter(|_| keys.iter().all(|key| is_in_shard(run, key))) else { return };
         let (is_here, mut bytes) = (run.token.is_some(), 0);
-        let stays = |entry: &LentEntry| !is_here && entry.is_collection() && entry.bytes() > longest;
-        let allowed = &mut |entry: &LentEntry| {
+        let stays = |entry: &RemoteEntry| !is_here && entry.is_collection() && entry.bytes() > longest;
+        let allowed = &mut |entry: &RemoteEntry| {
             bytes += if is_here || stays(entry) { entry.copied_bytes() } else { entry.bytes() };
-            if bytes > MOST_SHARED { Err(LoanRefusal::TooLarge) } else { Ok(()) }
+            if bytes > MOST_SHARED { Err(RemoteReadRefusal::TooLarge) } else { Ok(()) }
         };
         // The work decides by its own clock what has expired.
         let (place, keys) = ((run.shard.0..run.shard.0 + 1, 0), keys.iter().map(|key| key.to_vec()).collect());
-        let mut loan = KeysOnLoan::of(run.store, place, ([keys, Vec::new()], &listings), allowed);
-        if let Ok(KeysOnLoan { entries, names, .. }) = &mut loan {
-            names.extend(entries.extract_if(.., |entry| stays(entry)).map(LentEntry::without_value));
+        let mut loan = RemoteRead::of(run.store, place, ([keys, Vec::new()], &listings), allowed);
+        if let Ok(RemoteRead { entries, names, .. }) = &mut loan {
+            names.extend(entries.extract_if(.., |entry| stays(entry)).map(RemoteEntry::without_value));
         }
         self.give(loan, run.token, reply);
     }
 
-    fn give(&mut self, loan: Result<KeysOnLoan, LoanRefusal>, token: Option<u64>, reply: &mut Vec<u8>) {
+    fn give(&mut self, loan: Result<RemoteRead, RemoteReadRefusal>, token: Option<u64>, reply: &mut Vec<u8>) {
         match (loan, token) {
-            (Err(LoanRefusal::TooLarge), _) => reply.push(READ_TOO_LARGE),
-            (Err(LoanRefusal::Failed(text)), _) => reply.extend([READ_REFUSED].into_iter().chain(text.bytes())),
+            (Err(RemoteReadRefusal::TooLarge), _) => reply.push(READ_TOO_LARGE),
+            (Err(RemoteReadRefusal::Failed(text)), _) => reply.extend([READ_REFUSED].into_iter().chain(text.bytes())),
             (Ok(loan), Some(token)) => {
                 self.requests.keep_lent(token, loan);
                 reply.push(READ_DONE);
@@ -357,7 +357,7 @@ fn revoke_lent_permits(run: &mut RequestRun<'_>, keys: Option<&[u8]>) {
 }
 
 fn take_over(run: &mut RequestRun<'_>, entries: &[u8]) {
-    let entries = LentEntry::read_all(entries, run.store.keyspace(), run.store.observers().notes_events());
+    let entries = RemoteEntry::read_all(entries, run.store.keyspace(), run.store.observers().notes_events());
     for entry in entries.into_iter().flatten() {
         if is_in_shard(run, &entry.key)
             && let Err(error) = run.store.take_over(entry, run.wall)

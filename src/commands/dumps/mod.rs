@@ -39,11 +39,11 @@ const IN_MEMORY: &str = "a vector takes all bytes";
 pub(super) async fn answer(core: &CoreRc, caller: &Caller, spec: &Spec, args: &[&[u8]], out: &mut Vec<u8>) -> Answered {
     let is_file = spec.name == "sync";
     if is_file {
-        caller.sync_wish.allows_file()?;
+        caller.sync_options.allows_file()?;
     }
     let mut outlet = ReplyOutlet::open(core, caller, spec, args).await?;
     let whole_since = core.topology.lifecycle.copy.whole_since().ok_or(INCOMPLETE)?;
-    let reader = match is_file && caller.sync_wish.skips_keys {
+    let reader = match is_file && caller.sync_options.skips_keys {
         true => None,
         false => Some(CaptureReader::begin(core).await?),
     };

@@ -60,7 +60,7 @@ async fn on_first_core(core: &CoreRc, consent: Option<ShutdownConsent>) -> Resul
 
 /// Without a consent it only asks.
 async fn conduct(core: &CoreRc, id: u64, consent: Option<ShutdownConsent>) -> Result<Value, Refused> {
-    let plan = survey(core, id).await?;
+    let plan = make_plan(core, id).await?;
     let Some(consent) = consent else { return Ok(plan.describe(None)) };
     plan.check(consent)?;
     if let Some(cost) = plan.cost() {
@@ -76,7 +76,7 @@ async fn conduct(core: &CoreRc, id: u64, consent: Option<ShutdownConsent>) -> Re
 }
 
 /// Asks all members, also those that join meanwhile, and waits for those that can answer.
-async fn survey(core: &CoreRc, id: u64) -> Result<ShutdownPlan, Refused> {
+async fn make_plan(core: &CoreRc, id: u64) -> Result<ShutdownPlan, Refused> {
     let (began, mut answers) = (Instant::now(), ShutdownAnswers::default());
     while !core.stopping() {
         let view = seen(core).filter(|view| view.map.present().any(|member| member.no == view.me)).ok_or(NO_MEMBER)?;

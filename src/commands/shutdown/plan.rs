@@ -20,7 +20,7 @@ pub(super) struct ShutdownConsent {
     pub(super) to_leave_out: bool,
 }
 
-struct SurveyedMember {
+struct PlannedMember {
     no: NodeNo,
     peer: SocketAddr,
     client: SocketAddr,
@@ -30,18 +30,18 @@ struct SurveyedMember {
 /// The members of a cluster, and what each has reported.
 pub(super) struct ShutdownPlan {
     is_on_disk: bool,
-    members: Vec<SurveyedMember>,
+    members: Vec<PlannedMember>,
 }
 
 impl ShutdownPlan {
     pub(super) fn new(map: &Map, reports: &BTreeMap<NodeNo, ShutdownReport>) -> ShutdownPlan {
-        let surveyed = |member: &Member| SurveyedMember {
+        let planned = |member: &Member| PlannedMember {
             no: member.no,
             peer: member.about.peer,
             client: member.about.client,
             report: reports.get(&member.no).copied(),
         };
-        ShutdownPlan { is_on_disk: map.is_on_disk(), members: map.present().map(surveyed).collect() }
+        ShutdownPlan { is_on_disk: map.is_on_disk(), members: map.present().map(planned).collect() }
     }
 
     /// The members that get the order. A silent one might read it much later, when the cluster runs again.
@@ -99,7 +99,7 @@ impl ShutdownPlan {
 
     /// The reply. `stopping` has the members that have confirmed the order, if it was given.
     pub(super) fn describe(&self, stopping: Option<&BTreeSet<NodeNo>>) -> Value {
-        let describe = |member: &SurveyedMember| {
+        let describe = |member: &PlannedMember| {
             let state = match (member.report, stopping) {
                 (None, _) => "unreachable",
                 (Some(_), None) => "reachable",

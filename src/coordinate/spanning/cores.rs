@@ -21,7 +21,7 @@ use gridkv_engine::Millis;
 use gridkv_engine::command::Flags;
 use gridkv_engine::disk::JointChange;
 use gridkv_engine::hash::ShardId;
-use gridkv_engine::store::{LentEntry, StoreError};
+use gridkv_engine::store::{RemoteEntry, StoreError};
 use gridkv_engine::together::layout::GroupLayout;
 use gridkv_net::budget::{MemoryNeed, Reservation};
 use gridkv_net::mesh::CoreId;
@@ -37,7 +37,7 @@ use crate::cores::inbox::CoreMessage;
 use crate::cores::sequence::NewParts;
 use crate::cores::transactions::with_part;
 use crate::data::atomic::WorkError;
-use crate::data::atomic::lending::{KeyListing, KeysOnLoan, LoanRefusal};
+use crate::data::atomic::remote_reads::{KeyListing, RemoteRead, RemoteReadRefusal};
 use crate::data::locks::{DecidedShare, LocalShare, LocalTerms, LocalTry, LockPlace, ShareDone, TryFate};
 use crate::data::room::TransactionRoom;
 use crate::data::run::time_of;
@@ -71,7 +71,7 @@ struct PresentTry {
     locked: BTreeSet<usize>,
     hints: Vec<oneshot::Receiver<()>>,
     /// The changes that the work has made for each core.
-    changes: BTreeMap<usize, Vec<LentEntry>>,
+    changes: BTreeMap<usize, Vec<RemoteEntry>>,
     /// The layout of keys that its commit makes known.
     layout: Option<GroupLayout>,
     replies: BTreeMap<usize, Vec<u8>>,
@@ -123,37 +123,37 @@ impl<'a> CoreTransaction<'a> {
         self.state.borrow_mut().error.take()
     }
 
-    /// Has the cores lend keys that are locked, with and without their values, and listings. Each loan counts as
+    /// Has the cores lend keys that are locked, with and without their values, and listings. Each remote read counts as
     /// memory for clients until all have come.
     pub(super) async fn lend(
         &self,
         keys: BTreeMap<ShardId, [Vec<Vec<u8>>; 2]>,
         listings: &[KeyListing],
-    ) -> Result<Vec<KeysOnLoan>, WorkError> {
+    ) -> Result<Vec<RemoteRead>, WorkError> {
         let begin = |(place, keys)| {
             let (listings, terms) = (listings.to_vec(), self.terms.clone());
             begin_on_core(self.core, self.core_of(place), move |core| {
                 let state = &mut *core.state.borrow_mut();
                 let budget = state.mesh.budget().clone();
                 let mut room = terms.is_limited.then(|| TransactionRoom::new(&budget, 0));
-                let allowed = &mut |entry: &LentEntry| {
+                let allowed = &mut |entry: &RemoteEntry| {
                     let need = MemoryNeed::of_value(entry.copied_bytes());
-                    room.as_mut().map_or(Ok(()), |room| room.take(need)).map_err(LoanRefusal::Failed)
+                    room.as_mut().map_or(Ok(()), |room| room.take(need)).map_err(RemoteReadRefusal::Failed)
                 };
                 let place = (state.store.owned(), time_of(terms.level, state.now));
-                let loan = KeysOnLoan::of(&mut state.store, place, (keys, &listings), allowed);
-                loan.map(|loan| (loan, room.map(TransactionRoom::into_reservation)))
+                let remote_read = RemoteRead::of(&mut state.store, place, (keys, &listings), allowed);
+                remote_read.map(|remote_read| (remote_read, room.map(TransactionRoom::into_reservation)))
             })
         };
-        let mut loans = Vec::new();
+        let mut remote_reads = Vec::new();
         for begun in Vec::from_iter(keys.into_iter().map(begin)) {
             match begun.await {
-                Ok(Ok(loan)) => loans.push(loan),
-                Ok(Err(LoanRefusal::Failed(text))) => return Err(WorkError::Refused(text)),
+                Ok(Ok(remote_read)) => remote_reads.push(remote_read),
+                Ok(Err(RemoteReadRefusal::Failed(text))) => return Err(WorkError::Refused(text)),
                 _ => return Err(stopping()),
             }
         }
-        Ok(loans.into_iter().map(|(loan, _)| loan).collect())
+        Ok(remote_reads.into_iter().map(|(remote_read, _)| remote_read).collect())
     }
 
     /// Locks and lends a key in the middle of a run, with what its core lacks if it is full. This core's own keys cost
@@ -163,7 +163,7 @@ impl<'a> CoreTransaction<'a> {
         own: LockPlace<'_>,
         key: &[u8],
         may_wait: bool,
-    ) -> Option<(LentEntry, Option<FullPlace>)> {
+    ) -> Option<(RemoteEntry, Option<FullPlace>)> {
         let (owner, hash) = (self.owner(), own.store.locate(key));
         let (to, key) = (self.core.topology.owners.owner_of(hash), key.to_vec());
         let fetch = move |mut place: LockPlace<'_>| {
@@ -196,13 +196,13 @@ impl<'a> CoreTransaction<'a> {
     pub(super) async fn hand_over(
         &self,
         place: ShardId,
-        changes: Vec<LentEntry>,
+        changes: Vec<RemoteEntry>,
         (work_bytes, may_finish): (usize, bool),
     ) -> Result<(), String> {
-        if changes.iter().any(LentEntry::is_collection) {
+        if changes.iter().any(RemoteEntry::is_collection) {
             self.core.state.borrow().store.allows_collections().map_err(|error| error.to_string())?;
         }
-        let bytes: usize = changes.iter().filter(|entry| entry.grows).map(LentEntry::bytes).sum();
+        let bytes: usize = changes.iter().filter(|entry| entry.grows).map(RemoteEntry::bytes).sum();
         if bytes > FEW_BYTES {
             let terms = self.terms.clone();
             let admit = move |core: &CoreRc| {
@@ -410,7 +410,7 @@ impl TxnHost for &CoreTransaction<'_> {
             term: 0,
             layout: self.terms.layout,
             patience_ms,
-            life: NodeNo(0),
+            incarnation: NodeNo(0),
             anchor,
         };
         let owner = Some(LocalTry::new(self.terms.clone(), txn.seniority()));

@@ -225,10 +225,10 @@ impl TxnHost for ShardHost<'_> {
 
     fn new_try(&mut self, anchor: ShardId, patience_ms: u32) -> Option<TxnTry> {
         let log = self.core.replicated_log().filter(|log| log.view().me != NodeNo(0))?;
-        let (life, term) = (log.view().me, log.view().map.placement(anchor).term());
+        let (incarnation, term) = (log.view().me, log.view().map.placement(anchor).term());
         let (coordinator, number) = CoreLines::of(self.core).next_try();
         let age = *self.age.get_or_insert_with(|| CoreLines::of(self.core).next_age());
-        Some(TxnTry { coordinator, number, age, term, layout: self.layout, patience_ms, life, anchor })
+        Some(TxnTry { coordinator, number, age, term, layout: self.layout, patience_ms, incarnation, anchor })
     }
 
     async fn ask(&mut self, steps: ShardRequests) -> Vec<StepResult> {

@@ -12,7 +12,7 @@ use gridkv_cluster::spanning::moving::{LayoutChange, LayoutEdit, LayoutHost, Lay
 use gridkv_cluster::spanning::step::{ShardShare, TxnTry};
 use gridkv_engine::database::DatabaseSet;
 use gridkv_engine::hash::{KeyHash, Keyspace, ShardId};
-use gridkv_engine::store::{LentEntry, MovingKeys};
+use gridkv_engine::store::{MovingKeys, RemoteEntry};
 use gridkv_engine::together::layout::{GroupLayout, LAYOUT_SHARD, RuleSet};
 use gridkv_net::request::packed::Packer;
 
@@ -22,12 +22,12 @@ use crate::cluster::requests::{ShareAnswer, ShareKind};
 use crate::cores::CoreRc;
 use crate::cores::gather::{STOPPING, on_core};
 use crate::data::CoreState;
-use crate::data::atomic::lending::KeysOnLoan;
-use crate::data::layout::{ShardSurvey, is_too_large, sweep, swept};
+use crate::data::atomic::remote_reads::RemoteRead;
+use crate::data::layout::{ShardCensus, is_too_large, sweep, swept};
 use crate::data::share::{CheckReply, READ_DONE, READ_REFUSED, READ_TOO_LARGE, ShareRequest};
 
-/// Shards that are surveyed at a time. Their cores do nothing else meanwhile.
-const SURVEYED_AT_ONCE: usize = 8;
+/// Shards that are counted at a time. Their cores do nothing else meanwhile.
+const COUNTED_AT_ONCE: usize = 8;
 
 const UNREADABLE: &str = "TRYAGAIN the reply of another node cannot be read; nothing was done";
 const TOO_LARGE: &str = "a key has more than 48 MiB: make it smaller, or take the change of the rules back";
@@ -170,27 +170,27 @@ async fn change(core: &CoreRc, change: LayoutChange<'_>) -> Result<GroupLayout, 
 }
 
 /// Asks each shard about some sets of rules; `at_primaries`, or at any copy.
-pub(crate) async fn survey(core: &CoreRc, sets: &[RuleSet], at_primaries: bool) -> Result<Vec<ShardSurvey>, String> {
-    let (owners, question, mut surveys) = (&core.topology.owners, ShardSurvey::question(sets), Vec::new());
+pub(crate) async fn census(core: &CoreRc, sets: &[RuleSet], at_primaries: bool) -> Result<Vec<ShardCensus>, String> {
+    let (owners, question, mut censuses) = (&core.topology.owners, ShardCensus::question(sets), Vec::new());
     let (kind, level) = if at_primaries { (ShareKind::Write, Level::Quorum) } else { (ShareKind::Read, Level::One) };
-    for shards in Vec::from_iter((0..owners.keyspace().shards.get()).map(ShardId)).chunks(SURVEYED_AT_ONCE) {
+    for shards in Vec::from_iter((0..owners.keyspace().shards.get()).map(ShardId)).chunks(COUNTED_AT_ONCE) {
         if core.topology.flushes.is_shared() {
-            let requests = shards.iter().map(|shard| (*shard, ShareRequest::Survey(&question).to_bytes())).collect();
+            let requests = shards.iter().map(|shard| (*shard, ShareRequest::Census(&question).to_bytes())).collect();
             for reply in ShardHost::new(core, level, 0).request(kind, requests).await {
-                surveys.push(ShardSurvey::read(&reply?.bytes, sets.len()).ok_or(UNREADABLE)?);
+                censuses.push(ShardCensus::read(&reply?.bytes, sets.len()).ok_or(UNREADABLE)?);
             }
         } else {
             for (shard, question) in shards.iter().map(|shard| (*shard, question.clone())) {
                 let look = move |core: &CoreRc| {
                     let CoreState { store, settings, now, .. } = &mut *core.state.borrow_mut();
-                    ShardSurvey::of((store, settings), shard, &question, *now)
+                    ShardCensus::of((store, settings), shard, &question, *now)
                 };
-                surveys.push(on_core(core, owners.owner(shard).index(), look).await.ok_or(STOPPING)?);
+                censuses.push(on_core(core, owners.owner(shard).index(), look).await.ok_or(STOPPING)?);
             }
         }
         futures_lite::future::yield_now().await;
     }
-    Ok(surveys)
+    Ok(censuses)
 }
 
 fn no_room(why: String) -> String {
@@ -247,24 +247,24 @@ impl LayoutHost for NodeLayout<'_> {
             let lent = on_core(core, owner, move |core| sweep(&mut core.state.borrow_mut().store, &layout)).await;
             self.has_lost_contact = lent.is_none();
             // In memory a collection only changes hands. A log gets all of it, in one turn.
-            let (loan, is_kept) = (lent.ok_or(STOPPING)??, core.state.borrow().kept.is_some());
-            return if is_kept && is_too_large(&loan) { Err(TOO_LARGE.into()) } else { Ok(swept(loan)) };
+            let (remote_read, is_kept) = (lent.ok_or(STOPPING)??, core.state.borrow().kept.is_some());
+            return if is_kept && is_too_large(&remote_read) { Err(TOO_LARGE.into()) } else { Ok(swept(remote_read)) };
         }
         let answer = ask(core, shard, Level::One, ShareRequest::Sweep(&layout.to_bytes())).await;
         let ShareAnswer { bytes, lent, .. } = answer.inspect_err(|_| self.has_lost_contact = true)?;
-        let loan = match &bytes[..] {
-            [READ_DONE, rest @ ..] => lent.or_else(|| KeysOnLoan::read(rest, self.keyspace())),
+        let remote_read = match &bytes[..] {
+            [READ_DONE, rest @ ..] => lent.or_else(|| RemoteRead::read(rest, self.keyspace())),
             [READ_REFUSED, text @ ..] => return Err(String::from_utf8_lossy(text).into_owned()),
             [READ_TOO_LARGE] => return Err(TOO_LARGE.into()),
             _ => None,
         };
-        loan.map(swept).ok_or_else(|| UNREADABLE.into())
+        remote_read.map(swept).ok_or_else(|| UNREADABLE.into())
     }
 
     async fn share(
         &mut self,
         place: ShardId,
-        changes: Vec<LentEntry>,
+        changes: Vec<RemoteEntry>,
         layout: &GroupLayout,
     ) -> Result<ShardShare<'static>, String> {
         let mut entries = Vec::new();

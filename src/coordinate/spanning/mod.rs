@@ -11,8 +11,8 @@
 //! | a change of the rules of `together` | the keys that move | `layout` |
 //!
 //! `host` carries steps and reads to the logs of shards, and `cores` to the cores themselves. `lines` lets this core's
-//! transactions take turns at a key. `checks` says what is asked with a lock. `loans` fetches keys, and `guesses` names
-//! those that a script will probably use next. `ticket` gets the turn of messages.
+//! transactions take turns at a key. `checks` says what is asked with a lock. `remote_reads` fetches keys, and
+//! `guesses` names those that a script will probably use next. `ticket` gets the turn of messages.
 //!
 //! Not here: the protocol ([`gridkv_cluster::spanning`]), and what a shard does (`cluster/requests/spanning.rs`).
 
@@ -25,7 +25,7 @@ mod guesses;
 mod host;
 pub(crate) mod layout;
 mod lines;
-mod loans;
+mod remote_reads;
 mod ticket;
 mod values;
 
@@ -54,7 +54,7 @@ use commands::CommandShares;
 use cores::CoreTransaction;
 use gridkv_engine::reply::Reply;
 use lines::{CoreLines, TurnInLines};
-use values::LentWork;
+use values::RemoteKeysWork;
 
 /// A transaction may wait and try again for so many times as long as a plain request may take.
 const TIMEOUTS: u64 = 2;
@@ -155,7 +155,7 @@ pub(super) async fn run(core: &CoreRc, round: &WorkRound, is_alone: bool) -> Rou
     let places = cores.as_ref().map_or(TxnPlaces::Shards(core), TxnPlaces::Cores);
     let results = match CommandShares::of(places, &works) {
         Some(shares) => shares.run().await,
-        None => LentWork::new(places, &works).run_all().await,
+        None => RemoteKeysWork::new(places, &works).run_all().await,
     };
     let took = began.elapsed() / results.len().max(1) as u32;
     results.into_iter().map(|result| (result, took)).collect()

@@ -25,7 +25,7 @@ use gridkv_engine::Millis;
 use gridkv_engine::command::{AtomicRole, script_keys};
 use gridkv_engine::database::Database;
 use gridkv_engine::hash::{KeyHash, Keyspace, ShardId};
-use gridkv_engine::store::LentEntry;
+use gridkv_engine::store::RemoteEntry;
 use gridkv_net::budget::{FREE_BYTES, MemoryNeed, Reservation, Urgency};
 use gridkv_net::request::MOST_SPANNING_KEYS;
 use gridkv_net::request::packed::{Packer, Transaction, Watched};
@@ -34,13 +34,13 @@ use super::checks::{FullPlace, GrantedLock, LookAhead};
 use super::guesses::{elements_of, next_names};
 use super::host::most_shared;
 use super::ticket::SpanningTicket;
-use super::{KEY_WEIGHT, LineKeys, TxnPlaces, WorkResults, loans, note_use, refusal, without_commit};
+use super::{KEY_WEIGHT, LineKeys, TxnPlaces, WorkResults, note_use, refusal, remote_reads, without_commit};
 use crate::clock::random_seed;
 use crate::coordinate::work::PlacedWork;
 use crate::cores::CoreRc;
 use crate::data::atomic::distant::StepTerms;
-use crate::data::atomic::lending::{KeyListing, KeysOnLoan, ListingExtent};
-use crate::data::atomic::{LentKeys, WorkError, WorkHalt, in_database, is_blind};
+use crate::data::atomic::remote_reads::{KeyListing, ListingExtent, RemoteRead};
+use crate::data::atomic::{RemoteKeys, WorkError, WorkHalt, in_database, is_blind};
 use crate::data::locks::LockPlace;
 use crate::data::run::time_of;
 use crate::data::share::{MOST_SHARED, ShareRequest};
@@ -49,7 +49,7 @@ use crate::data::share::{MOST_SHARED, ShareRequest};
 const FIXED_FROM: u32 = 2;
 /// Most bytes that one run fetches by itself.
 const MOST_FETCHED: usize = 16 << 20;
-/// A pass through so many lent keys takes about a millisecond.
+/// A pass through so many remote keys takes about a millisecond.
 const MANY_KEYS: usize = 256;
 /// Most keys that work in a cluster uses without naming them.
 const MOST_UNDECLARED: usize = 65_535;
@@ -71,8 +71,8 @@ const TOO_MANY_RUNS: &str = "ERR this script runs again for each key that it has
 const WRONG_CLOCK: &str = "CLOCK the clock of this node is too far from those of the others, so it runs no work over \
     several shards; nothing was done: use another node, and correct its clock (NTP)";
 
-/// Works that run on lent keys.
-pub(super) struct LentWork<'a> {
+/// Works that run on remote keys.
+pub(super) struct RemoteKeysWork<'a> {
     core: &'a CoreRc,
     places: TxnPlaces<'a>,
     round: &'a [&'a PlacedWork],
@@ -84,7 +84,7 @@ pub(super) struct LentWork<'a> {
     bare: BTreeSet<Vec<u8>>,
     /// Those of them that were asked for last, and are not lent yet.
     asked: (BTreeSet<Vec<u8>>, Vec<KeyListing>),
-    lent: LentKeys,
+    lent: RemoteKeys,
     runs: u32,
     /// The time of all runs of this try.
     spent: Duration,
@@ -102,8 +102,8 @@ pub(super) struct LentWork<'a> {
     results: WorkResults,
 }
 
-impl<'a> LentWork<'a> {
-    pub(super) fn new(places: TxnPlaces<'a>, round: &'a [&'a PlacedWork]) -> LentWork<'a> {
+impl<'a> RemoteKeysWork<'a> {
+    pub(super) fn new(places: TxnPlaces<'a>, round: &'a [&'a PlacedWork]) -> RemoteKeysWork<'a> {
         let core = places.core();
         let (owners, mut keys, mut bare) = (&core.topology.owners, BTreeSet::new(), BTreeSet::new());
         let rules = core.state.borrow().store.together().clone();
@@ -124,8 +124,8 @@ impl<'a> LentWork<'a> {
         bare.retain(|key| !keys.contains(key));
         keys.extend(bare.iter().cloned());
         let (listings, asked, runs, spent, full, clock, now, names, memory, results) = Default::default();
-        let (keyspace, lent) = (owners.keyspace(), LentKeys::default());
-        LentWork {
+        let (keyspace, lent) = (owners.keyspace(), RemoteKeys::default());
+        RemoteKeysWork {
             core,
             places,
             round,
@@ -194,7 +194,7 @@ impl<'a> LentWork<'a> {
             // The shard that cannot take part may be one that only a later work needs.
             (TxnEnd::Unreachable | TxnEnd::NoRoom(_) | TxnEnd::TooLarge, _) if self.round.len() > 1 => {
                 drop(self);
-                Box::pin(LentWork::new(places, &round[..1]).run_all()).await
+                Box::pin(RemoteKeysWork::new(places, &round[..1]).run_all()).await
             }
             end => vec![without_commit(round[0], end)],
         }
@@ -252,7 +252,7 @@ impl<'a> LentWork<'a> {
     /// Fetches what was asked for.
     async fn lend(&mut self) -> Result<(), WorkHalt> {
         let (asked, listings) = (self.asked_by_shard(), &self.asked.1);
-        let loans = match self.places {
+        let remote_reads = match self.places {
             TxnPlaces::Cores(cores) => {
                 let needs_value = |key: &Vec<u8>| self.runs > 0 || !self.bare.contains(key);
                 let split = |keys: Vec<&[u8]>| keys.into_iter().map(<[u8]>::to_vec).partition(needs_value).into();
@@ -265,21 +265,21 @@ impl<'a> LentWork<'a> {
             TxnPlaces::Shards(core) => {
                 let is_new = |keys: &[&[u8]]| !keys.iter().any(|key| self.lent.distant.has(key));
                 let may_stay = |keys: &[&[u8]]| self.listings.is_empty() && is_new(keys);
-                loans::of_shards((core, self.round[0]), (asked, listings), may_stay).await?
+                remote_reads::of_shards((core, self.round[0]), (asked, listings), may_stay).await?
             }
         };
         // The scratch store has a second copy.
-        let copied = loans.iter().map(KeysOnLoan::copied_bytes).sum::<usize>();
+        let copied = remote_reads.iter().map(RemoteRead::copied_bytes).sum::<usize>();
         self.take_memory(2 * copied)?;
-        self.lent.add(loans, &self.asked.1);
+        self.lent.add(remote_reads, &self.asked.1);
         if !self.places.is_alone() {
             self.lent.find_distant(self.asked.0.iter());
         }
         Ok(())
     }
 
-    /// Runs the works until they end, or miss keys or listings. Returns as [`LentWork::run_once`].
-    async fn run_on_lent(&mut self) -> Result<(WorkResults, Vec<LentEntry>, Duration), WorkHalt> {
+    /// Runs the works until they end, or miss keys or listings. Returns as [`RemoteKeysWork::run_once`].
+    async fn run_on_lent(&mut self) -> Result<(WorkResults, Vec<RemoteEntry>, Duration), WorkHalt> {
         let (placed, limit) = (self.round[0], self.core.state.borrow().settings.script_time());
         loop {
             let known = self.lent.keys();
@@ -304,7 +304,7 @@ impl<'a> LentWork<'a> {
             let mut questions = self.lent.distant.questions(terms, self.spent > limit / SLOW_RUNS);
             questions.retain(|(key, _)| !self.lent.missing.contains(key));
             if !questions.is_empty() {
-                let needed = loans::exchange((self.core, placed), &mut self.lent.distant, questions).await?;
+                let needed = remote_reads::exchange((self.core, placed), &mut self.lent.distant, questions).await?;
                 self.lent.missing.extend(needed);
             }
             if !self.lent.missing.is_empty() || !self.lent.unlisted.is_empty() {
@@ -314,7 +314,7 @@ impl<'a> LentWork<'a> {
     }
 
     /// Runs the works once. Returns their results, the changed keys, and the time of the run.
-    async fn run_once(&mut self) -> Result<(WorkResults, Vec<LentEntry>, Duration), WorkHalt> {
+    async fn run_once(&mut self) -> Result<(WorkResults, Vec<RemoteEntry>, Duration), WorkHalt> {
         self.pause_after_many_keys().await;
         let now_us = self.core.topology.clock.now_us();
         let now = self.clock.time().unwrap_or(now_us / 1000);
@@ -349,7 +349,7 @@ impl<'a> LentWork<'a> {
         self.take_memory(2 * fetched).map(|()| (results, changed, took))
     }
 
-    /// Gives the core a turn between two passes through many lent keys.
+    /// Gives the core a turn between two passes through many remote keys.
     async fn pause_after_many_keys(&self) {
         if self.lent.keys() >= MANY_KEYS {
             futures_lite::future::yield_now().await;
@@ -448,7 +448,7 @@ impl<'a> LentWork<'a> {
 
     async fn shares(
         &mut self,
-        mut changed: Vec<LentEntry>,
+        mut changed: Vec<RemoteEntry>,
     ) -> Result<BTreeMap<ShardId, ShardShare<'static>>, WorkHalt> {
         let (placed, flushed) = (self.round[0], self.lent.flushed);
         // Which work of a round has made a key grow is not known.
@@ -460,16 +460,16 @@ impl<'a> LentWork<'a> {
         // The followed server decides when keys end.
         changed.retain(|_| !placed.work.is_read_only);
         if !self.places.is_alone() {
-            let bytes: usize = changed.iter().map(LentEntry::bytes).sum();
+            let bytes: usize = changed.iter().map(RemoteEntry::bytes).sum();
             (bytes <= most_shared(self.core)).then_some(()).ok_or(WorkHalt::TooLarge)?;
             self.take_memory(3 * bytes)?;
         }
         let all = (!flushed.is_empty()).then(|| self.places.all()).into_iter().flatten();
-        let mut by_shard: BTreeMap<ShardId, Vec<LentEntry>> = all.map(|shard| (shard, Vec::new())).collect();
+        let mut by_shard: BTreeMap<ShardId, Vec<RemoteEntry>> = all.map(|shard| (shard, Vec::new())).collect();
         changed.into_iter().for_each(|entry| by_shard.entry(self.shard_of(&entry.key)).or_default().push(entry));
         let mut shares = BTreeMap::new();
         for (shard, changes) in by_shard {
-            let growth: usize = changes.iter().filter(|entry| entry.grows).map(LentEntry::bytes).sum();
+            let growth: usize = changes.iter().filter(|entry| entry.grows).map(RemoteEntry::bytes).sum();
             let lacks_room = |full: &&FullPlace| growth as u64 > if may_finish { full.room_to_finish } else { 0 };
             // A flush makes room, but only for its own work.
             let is_excused = !flushed.is_empty() && self.results.len() == 1;
@@ -490,13 +490,13 @@ impl<'a> LentWork<'a> {
     }
 }
 
-impl TxnWork for LentWork<'_> {
+impl TxnWork for RemoteKeysWork<'_> {
     fn plan(&mut self, busy: Option<ShardId>) -> (ShardId, WantedLocks) {
         // Undeclared keys are found again: by now the declared ones may name others.
         self.asked = (self.keys.clone(), std::mem::take(&mut self.listings));
         self.asked.1.retain(|listing| !matches!(listing.extent, ListingExtent::Sample(_)));
         self.listings.clone_from(&self.asked.1);
-        (self.lent, self.runs) = (LentKeys::new(random_seed(), self.places.is_alone(), true), 0);
+        (self.lent, self.runs) = (RemoteKeys::new(random_seed(), self.places.is_alone(), true), 0);
         self.lent.bare.clone_from(&self.bare);
         (self.spent, self.full, self.clock, self.names, self.memory, self.results) = Default::default();
         self.guesses = self.guesses.and(Some(0));
@@ -516,7 +516,7 @@ impl TxnWork for LentWork<'_> {
             }
             // It may not be the fault of the first work.
             Err(_) if self.round.len() > 1 => {
-                *self = LentWork::new(self.places, &self.round[..1]);
+                *self = RemoteKeysWork::new(self.places, &self.round[..1]);
                 WorkVerdict::Again
             }
             Err(halt) => {

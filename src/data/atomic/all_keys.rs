@@ -1,4 +1,4 @@
-//! Commands for all keys of a database, within work that runs on lent keys: `DBSIZE`, `KEYS`, `SCAN`, `RANDOMKEY`,
+//! Commands for all keys of a database, within work that runs on remote keys: `DBSIZE`, `KEYS`, `SCAN`, `RANDOMKEY`,
 //! `FLUSHDB` and `FLUSHALL`.
 //!
 //! Each asks for as few names as it needs, and runs on the scratch store. So it sees the work's own writes.
@@ -12,8 +12,8 @@ use gridkv_net::frame::ReplyStatus;
 use gridkv_net::request::{Gathering, RemoteAnswer};
 use gridkv_net::resp::{Protocol, Writer};
 
-use super::lending::ListingExtent;
-use super::lent::LentRun;
+use super::remote_keys::RemoteKeysRun;
+use super::remote_reads::ListingExtent;
 use super::{KeySpan, WorkHalt, WorkPart, WorkReach};
 use crate::data::run::Runner;
 use crate::data::scan_cursor::{self, WalkMark};
@@ -59,7 +59,7 @@ impl WorkReach<'_, '_> {
 }
 
 struct AllKeys<'r, 'a, 'h> {
-    lent: &'r mut LentRun<'h>,
+    lent: &'r mut RemoteKeysRun<'h>,
     part: &'r mut WorkPart<'a>,
     database: Database,
 }

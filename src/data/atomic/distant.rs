@@ -22,7 +22,7 @@ use gridkv_engine::Millis;
 use gridkv_engine::coding::{push_field, take_numbers};
 use gridkv_engine::command::{AtomicRole, CommandRefusal, Spec};
 use gridkv_engine::hash::Keyspace;
-use gridkv_engine::store::{LentEntry, Store};
+use gridkv_engine::store::{RemoteEntry, Store};
 use gridkv_net::budget::ClientBudget;
 use gridkv_net::request::packed::{Transaction, fields, joined, packed};
 use gridkv_net::resp::Protocol;
@@ -113,7 +113,7 @@ impl<'a> DistantSteps<'a> {
         });
         tools.scratch.keep(scratch);
         let (changed, mut change) = (changed.pop_if(|entry| entry.key == self.key), Vec::new());
-        if replies.len() + changed.as_ref().map_or(0, LentEntry::bytes) > MOST_SHARED {
+        if replies.len() + changed.as_ref().map_or(0, RemoteEntry::bytes) > MOST_SHARED {
             return to.push(READ_TOO_LARGE);
         }
         changed.iter().for_each(|entry| entry.write(&mut change));
@@ -133,7 +133,7 @@ struct DistantKey {
     answered: usize,
     /// The steps of the last exchange, each with its field of the answer; and what they have changed.
     asked: Vec<(Vec<u8>, Vec<u8>)>,
-    change: Option<LentEntry>,
+    change: Option<RemoteEntry>,
     exchanges: usize,
     bytes: usize,
 }
@@ -199,7 +199,7 @@ impl DistantKeys {
     }
 
     /// Adds the changes of the distant keys to those of the scratch store, if they are known.
-    pub(super) fn end_run(&mut self, changed: &mut Vec<LentEntry>) {
+    pub(super) fn end_run(&mut self, changed: &mut Vec<RemoteEntry>) {
         self.has_questions |= !self.keys.values().all(DistantKey::is_settled);
         let written = self.keys.values().filter(|key| key.has_written() && !self.has_questions);
         changed.extend(written.filter_map(|key| key.change.clone()));
@@ -265,7 +265,7 @@ impl DistantKeys {
         let [mut facts, change, ref replies @ ..] = fields(answer)?[..] else { return None };
         let ([bytes, grows], known) = (take_numbers(&mut facts)?, self.keys.get_mut(key)?);
         (replies.len() == known.steps.len() && replies.iter().all(|field| field.len() > 1)).then_some(())?;
-        known.change = LentEntry::read_all(change, keyspace, true)?.pop().filter(|entry| entry.key == key);
+        known.change = RemoteEntry::read_all(change, keyspace, true)?.pop().filter(|entry| entry.key == key);
         known.change.iter_mut().for_each(|entry| entry.grows = grows != 0);
         known.asked = known.steps.drain(..).zip(replies).map(|((step, _), field)| (step, field.to_vec())).collect();
         (known.exchanges, known.bytes, known.answered) = (known.exchanges + 1, bytes as usize, 0);

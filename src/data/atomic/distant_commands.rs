@@ -14,7 +14,7 @@ use gridkv_engine::reply::Reply;
 use gridkv_engine::resp::RespToken;
 use gridkv_net::resp::{Protocol, Writer};
 
-use super::lent::LentRun;
+use super::remote_keys::RemoteKeysRun;
 use super::{KeySpan, WorkHalt, WorkReach, is_blind};
 
 /// Whether a command can do without the value of a distant key.
@@ -50,7 +50,7 @@ fn parts_of_move(spec: &'static Spec, args: &[&[u8]]) -> Option<[&'static str; 3
 }
 
 impl<'h> WorkReach<'_, 'h> {
-    fn lent_run(&mut self) -> &mut LentRun<'h> {
+    fn lent_run(&mut self) -> &mut RemoteKeysRun<'h> {
         let KeySpan::Lent(lent) = &mut self.span else { unreachable!("only lent keys are distant") };
         lent
     }

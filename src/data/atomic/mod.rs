@@ -1,7 +1,7 @@
 //! Atomic work that is more than one request to one core: scripts, and transactions or commands over several cores.
 //!
 //! ```text
-//!   work ──▶ steps ──▶ reach ──▶ part: this core's store, or a scratch store with lent keys
+//!   work ──▶ steps ──▶ reach ──▶ part: this core's store, or a scratch store with remote keys
 //!              └▶ script ─┘
 //! ```
 //!
@@ -15,9 +15,9 @@
 //! | `steps` | what is checked before the first step, and how each kind of step runs |
 //! | `direct` | how a script runs without a task, on the core of its keys |
 //! | `reach` | whether work may use a key |
-//! | `lent` | which keys work has in a scratch store, and which it has missed |
+//! | `remote_keys` | which keys work has in a scratch store, and which it has missed |
 //! | `scratch` | that store itself |
-//! | `lending` | what their owners give for that |
+//! | `remote_reads` | what their owners give for that |
 //! | `distant`, `distant_commands` | how commands run on a large collection that stays with its owner |
 //! | `all_keys` | commands like `KEYS` and `FLUSHDB` on such keys |
 //! | `swap` | `SWAPDB` on them |
@@ -35,11 +35,11 @@ pub(crate) mod direct;
 pub(crate) mod distant;
 mod distant_commands;
 mod error;
-pub(crate) mod lending;
-mod lent;
 pub(crate) mod libraries;
 pub(crate) mod questions;
 mod reach;
+mod remote_keys;
+pub(crate) mod remote_reads;
 pub(crate) mod repeats;
 mod scratch;
 #[cfg_attr(not(feature = "lua"), path = "no_script.rs")]
@@ -51,8 +51,8 @@ mod work;
 
 pub(crate) use crate::data::run::WorkPart;
 pub(crate) use error::{NO_LOG, WorkError};
-pub(crate) use lent::{LentKeys, LentRun, ROUND_SLICE, SEQUENCED_SCRIPT, is_blind, is_prepared};
 pub(crate) use reach::{FurtherShards, KeySpan, WorkReach, is_in_the_way};
+pub(crate) use remote_keys::{ROUND_SLICE, RemoteKeys, RemoteKeysRun, SEQUENCED_SCRIPT, is_blind, is_prepared};
 pub(crate) use scratch::foresee;
 pub(crate) use steps::run;
 pub(crate) use work::{

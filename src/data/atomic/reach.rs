@@ -18,8 +18,8 @@ use gridkv_net::resp::Protocol;
 
 use super::distant_commands::spares_value;
 use super::error::WorkError;
-use super::lent::{LentRun, SEQUENCED_SCRIPT};
 use super::questions::{MOST_ANSWERS, NodeAnswer, NodeQuestion, OpenQuestion, TOO_MANY_QUESTIONS};
+use super::remote_keys::{RemoteKeysRun, SEQUENCED_SCRIPT};
 use super::{AtomicWork, WorkHalt, WorkPart, WorkTools};
 use crate::config::settings::Settings;
 use crate::messages::CoreMessages;
@@ -32,7 +32,7 @@ pub(crate) enum KeySpan<'a, 'h> {
     /// Those of one shard that are not locked, on its primary. With whether its sender can go on with further ones.
     Shard(ShardId, bool),
     /// Those that several shards or cores have lent.
-    Lent(&'a mut LentRun<'h>),
+    Lent(&'a mut RemoteKeysRun<'h>),
     /// Those of this core that are not locked, on a node that is alone.
     Core,
 }
@@ -253,7 +253,7 @@ impl<'a, 'h> WorkReach<'a, 'h> {
             && !matches!(self.span, KeySpan::Shard(shard, _) if shard == store.keyspace().shard(store.locate(key)))
     }
 
-    /// As [`WorkReach::admit_key`], for all keys of a command. Those of the patterns of `SORT` on lent keys show only
+    /// As [`WorkReach::admit_key`], for all keys of a command. Those of the patterns of `SORT` on remote keys show only
     /// when it runs.
     pub(super) fn admit_keys(&mut self, spec: &Spec, args: &[&[u8]]) -> Result<(), WorkHalt> {
         // A scratch store does not know how its keys were used.

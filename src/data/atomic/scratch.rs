@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use gridkv_engine::Millis;
 use gridkv_engine::backend::Registry;
 use gridkv_engine::hash::KeyHash;
-use gridkv_engine::store::{LentEntry, Store, StoreConfig};
+use gridkv_engine::store::{RemoteEntry, Store, StoreConfig};
 use gridkv_net::request::packed::Transaction;
 use gridkv_net::resp::Protocol;
 
@@ -19,7 +19,7 @@ use crate::data::terms::ReplyTerms;
 #[derive(Default)]
 pub(super) struct ScratchSlot {
     idle: Cell<Option<Box<Store>>>,
-    /// The hashes of the lent keys that were read. A store itself may be dropped, as if another has taken its place.
+    /// The hashes of the remote keys that were read. A store itself may be dropped, as if another has taken its place.
     read: RefCell<Vec<KeyHash>>,
 }
 
@@ -36,7 +36,7 @@ impl ScratchSlot {
         scratch
     }
 
-    /// The hashes of the lent keys that were read since the last call.
+    /// The hashes of the remote keys that were read since the last call.
     pub(super) fn take_first_reads(&mut self) -> Vec<KeyHash> {
         self.read.take()
     }
@@ -82,7 +82,7 @@ pub(crate) fn foresee(
         });
     });
     tools.scratch.keep(scratch);
-    (changed.iter().map(LentEntry::bytes).sum::<usize>().max(replies.len()) <= MOST_FORESEEN).then_some(())?;
+    (changed.iter().map(RemoteEntry::bytes).sum::<usize>().max(replies.len()) <= MOST_FORESEEN).then_some(())?;
     changed.iter().for_each(|entry| entry.write(&mut changes));
     Some((replies, changes))
 }

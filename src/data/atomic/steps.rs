@@ -24,7 +24,7 @@ pub(crate) fn run(mut reach: WorkReach<'_, '_>) -> Result<WorkResult, WorkHalt> 
         }
         Ok::<_, WorkHalt>(all.result)
     };
-    // A script may halt the work, and so may any step on lent keys, which all share one undo.
+    // A script may halt the work, and so may any step on remote keys, which all share one undo.
     let is_lent = matches!(reach.span, KeySpan::Lent(_));
     let may_halt =
         |spec: &Spec, _: &[&[u8]]| spec.atomic_role() == AtomicRole::Script || is_lent && whole::writes(spec);

@@ -11,7 +11,7 @@ use gridkv_engine::database::Database;
 use gridkv_engine::hash::KeyHash;
 use gridkv_engine::reply::Reply;
 
-use super::lending::ListingExtent;
+use super::remote_reads::ListingExtent;
 use super::{KeySpan, WorkHalt, WorkPart, WorkReach};
 
 /// Entries that are listed at a time.

@@ -11,7 +11,7 @@
 //! |---|---|
 //! | `call` | who may make an attempt for a call, or end it |
 //! | `lines` | whose turn it is at a key |
-//! | `survey` | what the keys of many shards have, which are asked side by side |
+//! | `probe` | what the keys of many shards have, which are asked side by side |
 //! | `callers` | who gets the reply, and when its time is over |
 //! | `reply` | what the reply to an attempt means |
 //!
@@ -20,8 +20,8 @@
 pub(crate) mod call;
 pub(crate) mod callers;
 pub(crate) mod lines;
+pub(crate) mod probe;
 pub(crate) mod reply;
-pub(crate) mod survey;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -41,8 +41,8 @@ use super::{CoreState, LOCAL};
 use call::BlockedCall;
 use callers::{BlockedCallers, CallRecipient};
 use lines::{LineTurn, WaitingLines};
+use probe::KeyProbe;
 use reply::AttemptReply;
-use survey::KeySurvey;
 
 /// The slot in the frame of an attempt, whose `index` is its place in [`BlockedCalls::attempts`].
 pub(crate) const ATTEMPT_SLOT: u32 = NO_SLOT - 1;
@@ -61,11 +61,11 @@ pub(crate) struct FirstPass {
     pub(crate) next_key: usize,
     /// The entries that earlier streams had.
     pub(crate) found: Vec<AttemptReply>,
-    /// After a survey: the only keys that are worth an attempt, ascending.
+    /// After a probe: the only keys that are worth an attempt, ascending.
     pub(crate) candidates: Option<Vec<usize>>,
-    /// Whether it has had a survey that is a hint.
+    /// Whether it has had a probe that is a hint.
     pub(crate) is_hinted: bool,
-    /// Whether a survey has found its group in all streams.
+    /// Whether a probe has found its group in all streams.
     pub(crate) has_groups: bool,
 }
 
@@ -74,7 +74,7 @@ pub(crate) enum BlockedWork {
     /// For the owner of the next key.
     Visit(Arc<BlockedCall>, FirstPass),
     /// For the owner of the key with this number.
-    Survey(Arc<BlockedCall>, Arc<KeySurvey>, usize),
+    Probe(Arc<BlockedCall>, Arc<KeyProbe>, usize),
     /// For owners: the call was passed over while it was claimed, and is free now.
     Look(Arc<BlockedCall>),
     /// For owners: it has ended.
@@ -97,9 +97,9 @@ pub(crate) enum AttemptPurpose {
     Newest(FirstPass, usize),
     First(FirstPass),
     /// To learn whether the last keys of the pass are worth a transaction over all its keys.
-    Probe(FirstPass),
+    Trial(FirstPass),
     /// To learn what this key has.
-    Survey(Arc<KeySurvey>, usize),
+    Probe(Arc<KeyProbe>, usize),
     Woken(LineTurn),
     /// The same, as a transaction with all earlier keys.
     WokenWithEarlier(LineTurn),

@@ -130,8 +130,9 @@ impl CoreState {
         let is_merged = terms.is_ordered && self.messages.merges_events(self.settings.config.notify_keyspace_events);
         let is_joint =
             (is_merged || self.kept.is_some()) && members.iter().filter(|to| parts[to.index()].1).count() > 1;
-        let votes =
-            |to: &&CoreId| is_joint && parts[to.index()].1 || lanes.wishes_of(**to).include(terms, layout, is_tight);
+        let votes = |to: &&CoreId| {
+            is_joint && parts[to.index()].1 || lanes.conditions_of(**to).include(terms, layout, is_tight)
+        };
         voters.clear();
         voters.extend(members.iter().filter(votes));
         voters.sort_unstable_by_key(|voter| voter.0);

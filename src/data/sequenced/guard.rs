@@ -1,4 +1,4 @@
-//! What this core [wants to vote on](gridkv_net::sequence::VoteWishes).
+//! What this core [wants to vote on](gridkv_net::sequence::VoteConditions).
 //!
 //! Its guard is up while it has locks, and a while longer. It stays up while other nodes have copies of its shards,
 //! and for good if code of the application uses keys in place.
@@ -18,17 +18,17 @@ const MOST_WITHDRAWALS: u64 = 4;
 impl CoreSequence {
     /// The parts that may come before a lock, unless others can come without this core's vote.
     pub(crate) fn guarded_parts(&self) -> Option<&[HeldPart]> {
-        self.lanes.bell.wishes.is_guarded().then_some(&self.held)
+        self.lanes.bell.conditions.is_guarded().then_some(&self.held)
     }
 }
 
 impl CoreState {
     /// Returns whether the guard was down. Then the core must take its parts before it locks a key.
     pub(crate) fn raise_guard(&mut self) -> bool {
-        let wishes = &self.sequence.lanes.bell.wishes;
-        let was_down = !wishes.is_guarded();
+        let conditions = &self.sequence.lanes.bell.conditions;
+        let was_down = !conditions.is_guarded();
         if was_down {
-            wishes.raise_guard();
+            conditions.raise_guard();
         }
         self.sequence.guarded_at = self.now;
         was_down
@@ -41,7 +41,7 @@ impl CoreState {
             || !self.store.pins().is_empty()
             || self.now.abs_diff(self.sequence.guarded_at) < GUARDED_MS;
         if !is_needed {
-            self.sequence.lanes.bell.wishes.lower_guard(self.store.together().version());
+            self.sequence.lanes.bell.conditions.lower_guard(self.store.together().version());
         }
         self.show_outline();
     }
@@ -50,7 +50,7 @@ impl CoreState {
     #[inline]
     pub(crate) fn show_outline(&self) {
         let entries = self.store.entries();
-        self.sequence.lanes.bell.wishes.show(DataOutline {
+        self.sequence.lanes.bell.conditions.show(DataOutline {
             longest_string: u32::try_from(self.store.longest_string()).unwrap_or(u32::MAX),
             has_large_collections: entries.has_large_collections(),
             has_limit: self.settings.config.max_memory != 0 || self.kept.is_some(),

@@ -38,7 +38,7 @@ use gridkv_net::request::Request;
 use crate::clock::lease_ms;
 use crate::cluster::Level;
 use crate::cores::lanes::UnservedMark;
-use crate::data::calls::CallWishes;
+use crate::data::calls::CallHints;
 use crate::data::read_cache::holds;
 use crate::data::replies::OwnedReply;
 use crate::data::values::Values;
@@ -87,7 +87,7 @@ impl GridKv {
             #[inline(always)]
             |cache| cache.look(&self.running, key, need, take),
         );
-        found.unwrap_or(CacheLookup::Miss(CallWishes::NONE))
+        found.unwrap_or(CacheLookup::Miss(CallHints::NONE))
     }
 
     fn keep(&self, (core, hash, key): OwnedKey<'_>, stamp: Option<KeyStamp>, known: KeyKnowledge<&[u8]>) {
@@ -113,24 +113,24 @@ impl GridKv {
     }
 
     /// Asks for a value after a miss, at a consistency level in the encoding of a frame head.
-    pub(super) async fn fetch_value(&self, key: &[u8], level: u32, wishes: CallWishes) -> Result<Option<Bytes>, Error> {
+    pub(super) async fn fetch_value(&self, key: &[u8], level: u32, hints: CallHints) -> Result<Option<Bytes>, Error> {
         let key = self.names().inner(key);
         let key = self.locate(&key);
-        let (reply, stamp) = self.hop(key, level, &Request::Get(key.2), wishes).await?;
+        let (reply, stamp) = self.hop(key, level, &Request::Get(key.2), hints).await?;
         let value = reply.value()?;
         self.keep(key, stamp, knowledge(value.as_deref()));
         Ok(value)
     }
 
-    /// Posts a write, and returns its result. Otherwise it returns the wishes for the call that must do it.
+    /// Posts a write, and returns its result. Otherwise it returns the hints for the call that must do it.
     #[inline(always)]
-    pub(super) async fn post(&self, key: &[u8], write: &ShortWrite<'_>) -> Result<i64, CallWishes> {
+    pub(super) async fn post(&self, key: &[u8], write: &ShortWrite<'_>) -> Result<i64, CallHints> {
         let result = self.try_to_post(key, write)?;
         waiting::give_way(1).await;
         Ok(result)
     }
 
-    fn try_to_post(&self, key: &[u8], write: &ShortWrite<'_>) -> Result<i64, CallWishes> {
+    fn try_to_post(&self, key: &[u8], write: &ShortWrite<'_>) -> Result<i64, CallHints> {
         let is_short = key.len() + write.value().len() <= MOST_POSTED;
         #[cfg(feature = "fault-injection")]
         let is_short = is_short && ![key, write.value()].iter().any(|it| it.starts_with(crate::fault::PANIC));
@@ -150,11 +150,11 @@ impl GridKv {
                     std::thread::sleep(NAP_PER_BYTE * bytes as u32);
                     naps += 1;
                 }
-                Some(PostTry::Waits { wants_copy }) => return Err(CallWishes { stamp: false, copy: wants_copy }),
+                Some(PostTry::Waits { wants_copy }) => return Err(CallHints { stamp: false, copy: wants_copy }),
                 Some(PostTry::Full(..)) | None => break,
             }
         }
-        Err(CallWishes::NONE)
+        Err(CallHints::NONE)
     }
 
     /// The mark for a call that may write a key, or any keys of a core.
@@ -169,8 +169,7 @@ impl GridKv {
         let key @ (_, hash, bytes) = self.locate(&key);
         let stamp =
             value.len() <= LONGEST_WRITTEN && thread::with(&self.running, |cache| cache.on_write(hash)) == Some(true);
-        let (reply, stamp) =
-            self.hop(key, 0, &Request::Set(bytes, value, 0), CallWishes { stamp, copy: false }).await?;
+        let (reply, stamp) = self.hop(key, 0, &Request::Set(bytes, value, 0), CallHints { stamp, copy: false }).await?;
         reply.done()?;
         self.keep(key, stamp, KeyKnowledge::Value(value));
         Ok(())
@@ -183,10 +182,10 @@ impl GridKv {
                 waiting::give_way(1).await;
                 Ok(exists)
             }
-            CacheLookup::Miss(wishes) => {
+            CacheLookup::Miss(hints) => {
                 let key = self.locate(&key);
                 let args: [&[u8]; 2] = [b"EXISTS", key.2];
-                let (reply, stamp) = self.hop(key, 0, &Request::Command(spec_of(&args), &args, None), wishes).await?;
+                let (reply, stamp) = self.hop(key, 0, &Request::Command(spec_of(&args), &args, None), hints).await?;
                 let exists = reply.integer()? != 0;
                 self.keep(key, stamp, if exists { KeyKnowledge::Present } else { KeyKnowledge::Absent });
                 Ok(exists)
@@ -205,7 +204,7 @@ impl GridKv {
                 waiting::give_way(1).await;
                 return Ok(value.map(|value| (value, left)));
             }
-            CacheLookup::Miss(wishes) => wishes.stamp,
+            CacheLookup::Miss(hints) => hints.stamp,
         };
         let (core, hash, bytes) = key;
         check_key(bytes)?;
@@ -253,13 +252,13 @@ impl GridKv {
             match if check != StampCheck::Uncached {
                 self.look(key.2, ReadNeed::Stamped, take)
             } else {
-                CacheLookup::Miss(CallWishes::NONE)
+                CacheLookup::Miss(CallHints::NONE)
             } {
                 CacheLookup::Hit((value, stamp)) => {
                     value.into_iter().for_each(|value| values.place_whole(index, value));
                     hits.push((core, hash, stamp));
                 }
-                CacheLookup::Miss(CallWishes { stamp: keep, .. }) => {
+                CacheLookup::Miss(CallHints { stamp: keep, .. }) => {
                     let at = *part_of[core.index()].get_or_insert_with(|| {
                         let requests = batch_for((keys.len() - index) / self.cores());
                         parts.push(GroupPart { core, requests, watched: Vec::new() });

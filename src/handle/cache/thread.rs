@@ -23,7 +23,7 @@ use super::poster::ThreadPosts;
 use crate::cluster::Level;
 use crate::cores::inbox::{CoreInbox, CoreMessage};
 use crate::cores::topology::Topology;
-use crate::data::calls::CallWishes;
+use crate::data::calls::CallHints;
 use crate::data::lease::CacheLease;
 use crate::data::read_cache::{ReadCache, ReadTally, holds};
 use crate::handle::hop::OwnedKey;
@@ -155,7 +155,7 @@ impl CachedRead<'_> {
 /// The result of a look into the cache.
 pub(crate) enum CacheLookup<T> {
     Hit(T),
-    Miss(CallWishes),
+    Miss(CallHints),
 }
 
 /// It has its own copy of all that a hit needs, so that a hit follows few pointers.
@@ -253,7 +253,7 @@ impl ThreadCache {
             self.entries.prefetch(hash);
             if !lease.serves_leased(level, self.keyspace.shard(hash)) {
                 let stamp = self.on_unserved(node, core, level) && self.admits(hash, key);
-                return CacheLookup::Miss(CallWishes { stamp, copy: false });
+                return CacheLookup::Miss(CallHints { stamp, copy: false });
             }
         }
         if bell.is_behind() && !table.board().is_some_and(|board| board.has(PostBug::CallerIgnoresBell)) {
@@ -278,7 +278,7 @@ impl ThreadCache {
                 // A key that is read and written is worth a copy for all threads.
                 let stamp = self.on_miss(node, core);
                 let is_shared = stamp && has_changed && self.cores[core.index()].lease.serves(Level::All);
-                return CacheLookup::Miss(CallWishes {
+                return CacheLookup::Miss(CallHints {
                     stamp,
                     copy: is_shared && self.shared.want_board(core).is_some(),
                 });
@@ -338,7 +338,7 @@ impl ThreadCache {
 
     /// Counts a miss of a key that has no entry.
     fn miss<T>(&mut self, node: &RunningNode, (core, hash, key): OwnedKey<'_>, copy: bool) -> CacheLookup<T> {
-        CacheLookup::Miss(CallWishes { stamp: self.on_miss(node, core) && self.admits(hash, key), copy })
+        CacheLookup::Miss(CallHints { stamp: self.on_miss(node, core) && self.admits(hash, key), copy })
     }
 
     /// Counts a miss. Returns whether an answer of that core can be kept.

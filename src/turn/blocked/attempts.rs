@@ -18,8 +18,8 @@ use crate::coordinate::{self, PlacedWork, WorkRound};
 use crate::cores::{CoreRc, Counted};
 use crate::data::LOCAL;
 use crate::data::blocked::call::{BlockedCall, CallTerms};
+use crate::data::blocked::probe::ProbeAim;
 use crate::data::blocked::reply::AttemptReply;
-use crate::data::blocked::survey::SurveyAim;
 use crate::data::blocked::{ATTEMPT_SLOT, AttemptPurpose, BlockedWork};
 use crate::data::pace::LONG_WORK_SLICE;
 use crate::data::replies::RespReply;
@@ -36,11 +36,9 @@ impl BlockedStep<'_> {
         let args: Vec<&[u8]> = words.iter().map(AsRef::as_ref).collect();
         let number = self.state.blocked.attempts.vacant_key();
         let level = match &purpose {
-            AttemptPurpose::Survey(survey, _) if survey.aim == SurveyAim::Hint => {
-                cluster::requests::level_word(Level::One)
-            }
-            // A pop relies on any other survey, so an old copy must not answer that.
-            AttemptPurpose::Survey(..) if !call.command.reads_streams() => cluster::requests::level_word(Level::All),
+            AttemptPurpose::Probe(probe, _) if probe.aim == ProbeAim::Hint => cluster::requests::level_word(Level::One),
+            // A pop relies on any other probe, so an old copy must not answer that.
+            AttemptPurpose::Probe(..) if !call.command.reads_streams() => cluster::requests::level_word(Level::All),
             _ => call.terms.level,
         };
         match self.begin(call, &args, (number, level)).unwrap_or_else(|text| Some(AttemptReply::error(&text))) {

@@ -1,13 +1,13 @@
 //! The step of a turn that serves blocking commands. No command, transaction or script is under way meanwhile.
 //!
-//! This file routes the work, and does a home's part. `owner` has the course of a call at its keys, `survey` its first
+//! This file routes the work, and does a home's part. `owner` has the course of a call at its keys, `probe` its first
 //! look at many keys, and `attempts` the ways to run a command for it.
 //!
 //! Not here: the state, and its drawing ([`crate::data::blocked`]).
 
 mod attempts;
 mod owner;
-mod survey;
+mod probe;
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -98,7 +98,7 @@ impl BlockedStep<'_> {
                 }
                 self.visit(call, pass);
             }
-            BlockedWork::Survey(call, survey, key) => self.ask_key(&call, survey, key),
+            BlockedWork::Probe(call, probe, key) => self.ask_key(&call, probe, key),
             BlockedWork::Look(call) => (0..call.hashes.len()).for_each(|key| self.state.blocked.lines.look(&call, key)),
             BlockedWork::Leave(call) => self.leave(&call),
             BlockedWork::Done(call, reply) => self.on_done(call, reply),

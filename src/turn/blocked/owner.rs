@@ -16,9 +16,9 @@ use crate::data::CoreState;
 use crate::data::blocked::call::{BlockedCall, ClaimRelease};
 use crate::data::blocked::callers::after_ms;
 use crate::data::blocked::lines::LineTurn;
+use crate::data::blocked::probe::ProbeAim;
 use crate::data::blocked::reply::AttemptReply;
-use crate::data::blocked::survey::SurveyAim;
-use crate::data::blocked::{AttemptPurpose, BlockedWork, FirstPass, survey};
+use crate::data::blocked::{AttemptPurpose, BlockedWork, FirstPass, probe};
 
 /// The pause after an attempt that has failed, and between two looks for idle entries.
 const RETRY_MS: u64 = 200;
@@ -42,9 +42,9 @@ impl BlockedStep<'_> {
         if let Some(keys) = &pass.candidates {
             first = keys.get(keys.partition_point(|key| *key < first)).map_or(call.hashes.len(), |key| *key);
         } else if first == 0 && !pass.has_groups && call.command.question_for_group(0).is_some() && is_apart() {
-            return self.begin_survey(&call, SurveyAim::Groups);
-        } else if first == 0 && !self.state.solo && survey::is_worth(&call.hashes, owners.keyspace()) {
-            return self.begin_survey(&call, SurveyAim::Elements);
+            return self.begin_probe(&call, ProbeAim::Groups);
+        } else if first == 0 && !self.state.solo && probe::is_worth(&call.hashes, owners.keyspace()) {
+            return self.begin_probe(&call, ProbeAim::Elements);
         }
         let Some(&hash) = call.hashes.get(first).filter(|_| !call.is_called_off()) else {
             return match AttemptReply::joined(pass.found, self.state.mesh.budget()) {
@@ -56,7 +56,7 @@ impl BlockedStep<'_> {
             return self.send(owners.owner_of(hash), BlockedWork::Visit(call, pass));
         }
         if first == 0 && !pass.is_hinted && pass.candidates.is_none() && self.needs_hint(&call) {
-            return self.begin_survey(&call, SurveyAim::Hint);
+            return self.begin_probe(&call, ProbeAim::Hint);
         }
         let most = if call.command.awaits == AwaitedElements::Entries { NEWEST_AT_ONCE } else { usize::MAX };
         let keys = first
@@ -75,7 +75,7 @@ impl BlockedStep<'_> {
             self.attempt(
                 &call,
                 &Vec::from_iter([&b"exists"[..]].into_iter().chain(names)),
-                AttemptPurpose::Probe(pass),
+                AttemptPurpose::Trial(pass),
             );
         }
     }
@@ -157,11 +157,11 @@ impl BlockedStep<'_> {
             AttemptPurpose::Woken(turn) | AttemptPurpose::WokenWithEarlier(turn) => {
                 return self.on_turn_over(call, turn, reply);
             }
-            AttemptPurpose::Probe(pass) if reply.is_zero() => pass,
-            AttemptPurpose::Probe(pass) if !has_failed => {
+            AttemptPurpose::Trial(pass) if reply.is_zero() => pass,
+            AttemptPurpose::Trial(pass) if !has_failed => {
                 return self.attempt_up_to(&call, pass.next_key, AttemptPurpose::First(pass));
             }
-            AttemptPurpose::Survey(survey, key) => return self.on_answer(call, survey, key, reply),
+            AttemptPurpose::Probe(probe, key) => return self.on_answer(call, probe, key, reply),
             AttemptPurpose::Undo(taken) => return self.on_undone(call, taken, &reply),
             AttemptPurpose::Newest(pass, key) if !has_failed => {
                 call.command.set_newest(key, reply.strings().next());
@@ -177,7 +177,7 @@ impl BlockedStep<'_> {
             }
             // What a group has delivered must reach the consumer. Its next call meets the error.
             AttemptPurpose::First(pass) if call.writes() && !pass.found.is_empty() => pass,
-            AttemptPurpose::First(_) | AttemptPurpose::Probe(_) | AttemptPurpose::Newest(..) => {
+            AttemptPurpose::First(_) | AttemptPurpose::Trial(_) | AttemptPurpose::Newest(..) => {
                 return self.finish(call, Some(reply));
             }
         };

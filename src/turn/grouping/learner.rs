@@ -17,7 +17,7 @@ use crate::commands::hot_keys::escaped;
 use crate::coordinate::layout;
 use crate::cores::CoreRc;
 use crate::cores::gather::each_core;
-use crate::data::layout::{ShardSurvey, memory_of};
+use crate::data::layout::{ShardCensus, memory_of};
 
 /// Most samples of each kind in a window. The core does nothing else while it looks at them.
 const MOST_SAMPLES: usize = 384;
@@ -121,7 +121,7 @@ impl NodeLearner {
         for lesson in lessons {
             self.learn(core, &lesson, limit).await?;
         }
-        if !unused.is_empty() && now >= self.ends_none_until && self.survey(core, &[], &unused).await?.is_some() {
+        if !unused.is_empty() && now >= self.ends_none_until && self.census(core, &[], &unused).await?.is_some() {
             self.ends_none_until = now + AFTER_END;
             forget(core, &unused, 0, "hardly any transaction has used their keys for a while").await?;
         }
@@ -129,15 +129,15 @@ impl NodeLearner {
     }
 
     /// `None` if these rules must not change now.
-    async fn survey(
+    async fn census(
         &mut self,
         core: &CoreRc,
         sets: &[RuleSet],
         rules: &[LearnedRule],
-    ) -> Result<Option<Vec<ShardSurvey>>, String> {
-        let surveys = layout::survey(core, sets, true).await?;
-        if !surveys.iter().any(|survey| survey.has_feed_readers) {
-            return Ok(Some(surveys));
+    ) -> Result<Option<Vec<ShardCensus>>, String> {
+        let censuses = layout::census(core, sets, true).await?;
+        if !censuses.iter().any(|census| census.has_feed_readers) {
+            return Ok(Some(censuses));
         } else if std::mem::replace(&mut self.waits_until, unix_ms() + AFTER_REFUSAL) == 0 {
             tracing::info!(
                 rules = shown(rules),
@@ -159,8 +159,8 @@ impl NodeLearner {
         };
         let group = set_of(before.learned.iter().filter(is_joined));
         let sets = Vec::from_iter(lesson.rules.iter().map(|rule| set_of([rule])).chain([group]));
-        let Some(surveys) = self.survey(core, &sets, &lesson.rules).await? else { return Ok(()) };
-        let mut sizes = ShardSurvey::sum(&surveys);
+        let Some(censuses) = self.census(core, &sets, &lesson.rules).await? else { return Ok(()) };
+        let mut sizes = ShardCensus::sum(&censuses);
         let (keys, bytes) = sizes.iter().fold((0, 0), |(keys, bytes), size| (keys + size.keys, bytes + size.bytes));
         let (of_group, rules, mut is_new) = (sizes.pop().unwrap_or_default(), shown(&lesson.rules), false);
         if !self.learner.fits(unix_ms(), lesson, (&sizes, of_group), limit) {
@@ -204,13 +204,13 @@ async fn make_room(core: &CoreRc, layout: &GroupLayout, memory: (u64, u64)) -> R
     let (groups, mut has_ended) =
         (firsts.map(|rule| (map.placement(shard_of_group(layout, rule)), group_of(layout, rule))), false);
     for (placement, group) in groups.filter(|(it, _)| it.names(me) && has_others(it)) {
-        let surveys = layout::survey(core, std::slice::from_ref(&group), true).await?;
-        let others = map.placements.iter().zip(&surveys).filter(|(other, _)| !placement.names(other.primary));
+        let censuses = layout::census(core, std::slice::from_ref(&group), true).await?;
+        let others = map.placements.iter().zip(&censuses).filter(|(other, _)| !placement.names(other.primary));
         let used = |(used, limit): (u64, u64)| if limit == 0 { 0.0 } else { used as f64 / limit as f64 };
         if crowds_its_node(
-            ShardSurvey::sum(&surveys)[0],
+            ShardCensus::sum(&censuses)[0],
             memory,
-            &Vec::from_iter(others.map(|(_, survey)| used(survey.memory))),
+            &Vec::from_iter(others.map(|(_, census)| used(census.memory))),
         ) {
             let why = "their keys fill the memory of this node, and other nodes have room";
             forget(core, &group.learned, unix_ms() + BARRED_FOR, why).await?;

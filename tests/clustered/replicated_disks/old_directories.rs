@@ -46,7 +46,7 @@ fn a_directory_that_has_missed_maps_splits_the_history_and_the_later_part_goes_o
 }
 
 #[test]
-fn a_copy_from_the_same_life_loses_writes_that_a_returning_replica_has_counted() {
+fn a_copy_from_the_same_incarnation_loses_writes_that_a_returning_replica_has_counted() {
     let mut cluster = WrittenCluster::of_three(FILE, FEW_KEYS);
     cluster.end(1, libc::SIGKILL);
     // The failover is over, so the copy has the last map.

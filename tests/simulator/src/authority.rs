@@ -24,13 +24,13 @@ pub trait MapSource {
     /// # Errors
     /// As [`Map::apply`].
     fn ask(&mut self, change: &MapChange) -> Result<(), MapRefusal>;
-    /// Every core of a life has adopted the map of that epoch.
+    /// Every core of an incarnation has adopted the map of that epoch.
     fn on_adopted(&mut self, node: NodeNo, epoch: u64);
-    /// A life has all data of a shard that it needs at that epoch.
+    /// An incarnation has all data of a shard that it needs at that epoch.
     fn on_filled(&mut self, shard: u16, epoch: u64, node: NodeNo);
-    /// A node is reachable as that life, or is no longer reachable.
-    fn on_seen(&mut self, now: Millis, node: NodeId, life: Option<NodeNo>);
-    /// Whether it considers a life reachable.
+    /// A node is reachable as that incarnation, or is no longer reachable.
+    fn on_seen(&mut self, now: Millis, node: NodeId, incarnation: Option<NodeNo>);
+    /// Whether it considers an incarnation reachable.
     fn sees(&self, node: NodeNo) -> bool;
     /// Plans the next change. Returns whether the map has changed.
     fn think(&mut self, now: Millis) -> bool;
@@ -91,8 +91,8 @@ impl MapSource for Authority {
         self.view.filled.insert((shard, epoch, node));
     }
 
-    fn on_seen(&mut self, now: Millis, node: NodeId, life: Option<NodeNo>) {
-        match life {
+    fn on_seen(&mut self, now: Millis, node: NodeId, incarnation: Option<NodeNo>) {
+        match incarnation {
             Some(no) => drop(self.seen.insert(node, no)),
             None => drop(self.seen.remove(&node)),
         }

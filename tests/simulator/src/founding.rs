@@ -68,7 +68,7 @@ struct Slot {
     address: SocketAddr,
     id: NodeId,
     disk: Remembered,
-    life: u64,
+    incarnation: u64,
     started: Millis,
     /// The cluster that it is a member of.
     member: Option<u64>,
@@ -142,7 +142,7 @@ impl World {
             self.slots[at].disk = Remembered::default();
         }
         let slot = &mut self.slots[at];
-        slot.life += 1;
+        slot.incarnation += 1;
         slot.started = self.now;
         let peer = slot.address;
         let about = Candidate {
@@ -172,8 +172,8 @@ impl World {
         };
         slot.disk = std::mem::take(&mut slot.disk).if_founded(count, slot.id);
         slot.control = Some(Control::new(settings, slot.disk.clone(), seed));
-        let life = slot.life;
-        self.push(1000, What::LookUp(at, life));
+        let incarnation = slot.incarnation;
+        self.push(1000, What::LookUp(at, incarnation));
     }
 
     fn end(&mut self, at: usize, back: Millis) {
@@ -314,8 +314,8 @@ impl World {
                 self.act(at, out);
             }
             What::Start(at) => self.start(at),
-            What::LookUp(at, life) => {
-                if self.slots[at].life == life && self.slots[at].member.is_none() {
+            What::LookUp(at, incarnation) => {
+                if self.slots[at].incarnation == incarnation && self.slots[at].member.is_none() {
                     let (addresses, now) = (self.addresses(at), self.clock(at));
                     if let Some(control) = &mut self.slots[at].control {
                         control.set_seeds(now, addresses);
@@ -324,7 +324,7 @@ impl World {
                         self.tell(format!("node {at} gives up"));
                         return self.end(at, 1000);
                     }
-                    self.push(1000, What::LookUp(at, life));
+                    self.push(1000, What::LookUp(at, incarnation));
                 }
             }
             What::Kill(at) if !self.may_die() => {
@@ -388,7 +388,7 @@ pub fn run(seed: u64, calm: bool) -> Founded {
         address: ([10, 0, 0, at as u8 + 1], 7380).into(),
         id: NodeId(at as u128 + 1),
         disk: Remembered::default(),
-        life: 0,
+        incarnation: 0,
         started: 0,
         member: None,
     };

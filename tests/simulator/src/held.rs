@@ -35,7 +35,7 @@ pub struct CommitReport {
 pub enum CoreOutput {
     /// Values for the caches of threads.
     Cached(Vec<crate::threads::CachedRead>),
-    /// From a life, to a life.
+    /// From an incarnation, to an incarnation.
     Message(NodeNo, NodeNo, ShardId, Rc<AlignedVec<16>>),
     /// For a core of its node.
     Letter(SequenceLetter),
@@ -49,7 +49,7 @@ pub enum CoreOutput {
     Commit(Box<CommitReport>),
     /// For the judges: the log of a shard ends here.
     Reached(u16, LogPosition),
-    /// For the judges: the journal has the first map of this life.
+    /// For the judges: the journal has the first map of this incarnation.
     Admitted,
     /// For the judges: a copy has caught up.
     Current(u16),
@@ -85,9 +85,9 @@ pub struct DiskDriver {
     pub is_syncing: bool,
     pub has_timer: bool,
     pub snapshot: Option<RunningSnapshot>,
-    pub has_life: bool,
-    /// Whether its files name this life.
-    pub has_noted_life: bool,
+    pub has_incarnation: bool,
+    /// Whether its files name this incarnation.
+    pub has_noted_incarnation: bool,
     /// The shards whose copies have not caught up since a crash.
     pub flawed: Vec<u16>,
 }

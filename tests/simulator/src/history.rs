@@ -260,7 +260,7 @@ impl Rule {
             | Bug::HastyMove
             | Bug::HintCounts
             | Bug::OneSource
-            | Bug::SameLife => &[Durability, Monotonic, Counters],
+            | Bug::SameIncarnation => &[Durability, Monotonic, Counters],
             Bug::SyncClears => &[Durability, Monotonic, Counters, Resurrection],
             Bug::StatusAsksNobody | Bug::StatusMissesPromotions => &[TrueStatus],
             Bug::LinkBreaksUnvouched | Bug::DistantNodesAreSlow | Bug::BusyNodeIsSlow => &[TrueStatus, Served],

@@ -19,7 +19,7 @@ const CHECKED: u64 = 5;
 
 /// The bugs of the control plane that worlds with the log look for, besides the log's own. [`Bug::HastyMove`] does no
 /// harm there: a move ends on the primary's report, and no other replica reads linearizably without asking it.
-/// [`Bug::SameLife`] needs the simulated authority; [`Bug::FillingCounts`] lets a replica without memory count.
+/// [`Bug::SameIncarnation`] needs the simulated authority; [`Bug::FillingCounts`] lets a replica without memory count.
 const OF_CONTROL: [Bug; 3] = [Bug::JointUnion, Bug::VoterForgets, Bug::NumbersRunOut];
 
 /// `--planted` looks for this bug only if `--bug` names it. A test of the control plane shows it.

@@ -55,7 +55,7 @@ pub struct LogDriver {
     pub is_turn_due: bool,
     /// Whether it runs requests without the log.
     pub is_solo: bool,
-    /// The lives whose links are closed.
+    /// The incarnations whose links are closed.
     pub closed: Vec<NodeNo>,
     /// By shard: its replica, as it was last checked.
     pub copies: Vec<Option<CopyState>>,
@@ -101,11 +101,11 @@ pub struct Next {
 /// One node.
 #[derive(Debug)]
 pub struct Node {
-    /// The same in all its lives.
+    /// The same in all its incarnations.
     pub id: NodeId,
-    /// The number of its life; one more for each start of the process.
+    /// The number of its incarnation; one more for each start of the process.
     pub boot: u64,
-    /// The number of this life in the map, once it is admitted.
+    /// The number of this incarnation in the map, once it is admitted.
     pub no: NodeNo,
     /// Whether the process runs.
     pub up: bool,
@@ -117,15 +117,15 @@ pub struct Node {
     pub is_released: bool,
     /// It is paused until this time.
     pub paused_until: u64,
-    /// The latest time at which it or a former life was paused.
+    /// The latest time at which it or a former incarnation was paused.
     pub stood_until: u64,
     /// The offset of its clock from the true time.
     pub offset_ms: i64,
     /// Its cores; empty if it is down.
     pub cores: Vec<Core>,
-    /// The stores of its last life, while it is down.
+    /// The stores of its last incarnation, while it is down.
     pub former: Vec<Store>,
-    /// The nodes that it considers alive, by index, with the numbers of their lives.
+    /// The nodes that it considers alive, by index, with the numbers of their incarnations.
     pub sees: BTreeMap<usize, NodeNo>,
     /// The pending operations of the machines.
     pub pending: BTreeMap<u64, Pending>,
@@ -188,7 +188,7 @@ impl Node {
         }
     }
 
-    /// Begins a new life: without data, unless that is on disk.
+    /// Begins a new incarnation: without data, unless that is on disk.
     pub fn start(&mut self, options: &Options, cores: usize, map: &Arc<Map>, planted: Planted) {
         (self.up, self.boot, self.no) = (true, self.boot + 1, NodeNo(0));
         self.sees.clear();
@@ -265,7 +265,7 @@ impl Node {
         Now { mono: 1 + at / 1000, wall: self.wall(at) }
     }
 
-    /// The lives that it considers alive, itself included.
+    /// The incarnations that it considers alive, itself included.
     pub fn alive(&self) -> BTreeSet<NodeNo> {
         self.sees.values().copied().chain([self.no]).filter(|no| *no != NodeNo(0)).collect()
     }

@@ -70,11 +70,11 @@ pub struct Gossip {
 /// A kind of fault, without its time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// A process dies and loses its memory. Its next life starts after `down_ms`.
+    /// A process dies and loses its memory. Its next incarnation starts after `down_ms`.
     Kill {
         /// The node.
         node: usize,
-        /// Time until the next life.
+        /// Time until the next incarnation.
         down_ms: Millis,
     },
     /// A machine is replaced: its process dies, and a new node at the same address starts with an empty directory.
@@ -88,7 +88,7 @@ pub enum Kind {
     PowerCut {
         /// The node; `None` for all.
         node: Option<usize>,
-        /// Least time until the next life.
+        /// Least time until the next incarnation.
         down_ms: Millis,
     },
     /// Waits until a primary answers a write. From then on its messages are held back, and all other nodes crash.
@@ -123,18 +123,18 @@ pub enum Kind {
         /// For how long.
         ms: Millis,
     },
-    /// A process dies, and its next life finds a spoilt directory.
+    /// A process dies, and its next incarnation finds a spoilt directory.
     BadDisk {
         /// The node.
         node: usize,
         /// What happens to it.
         damage: DiskDamage,
-        /// Time until the next life.
+        /// Time until the next incarnation.
         down_ms: Millis,
     },
     /// The directories of all nodes are copied, for a later [`Kind::Rewind`].
     CopyDirectories,
-    /// A process dies if it runs, and its next life finds a copied directory.
+    /// A process dies if it runs, and its next incarnation finds a copied directory.
     Rewind {
         /// The node.
         node: usize,
@@ -142,21 +142,21 @@ pub enum Kind {
         back: usize,
         /// What goes back.
         part: DirectoryPart,
-        /// Time until the next life.
+        /// Time until the next incarnation.
         down_ms: Millis,
     },
     /// Kills a node that takes part in a move at that time, if there is one.
     KillMover {
         /// Selects one of these nodes.
         pick: usize,
-        /// Time until the next life.
+        /// Time until the next incarnation.
         down_ms: Millis,
     },
     /// Waits until a sequencer has an open batch, and kills it.
     KillInBatch {
         /// Time from that moment to the kill.
         after_us: u64,
-        /// Time until the next life.
+        /// Time until the next incarnation.
         down_ms: Millis,
     },
     /// Waits until a batch is open, and pauses a majority of a shard that has lists, but not the sequencer.
@@ -170,13 +170,13 @@ pub enum Kind {
     KillAllInBatch {
         /// Time from that moment to the kills.
         after_us: u64,
-        /// Time until the next lives.
+        /// Time until the next incarnations.
         down_ms: Millis,
     },
     /// Waits until a sequencer has an open batch. One of its cores delays its parts, while the others make snapshots.
     /// Then all nodes are killed.
     SnapshotInBatch {
-        /// Time until the next lives.
+        /// Time until the next incarnations.
         down_ms: Millis,
     },
     /// Waits until a sequencer answers a client of its own node. Then it is paused before others hear of its watermark,
@@ -191,7 +191,7 @@ pub enum Kind {
         stage: Stage,
         /// Selects one of these nodes.
         pick: usize,
-        /// Time until the next life.
+        /// Time until the next incarnation.
         down_ms: Millis,
     },
     /// Waits until a shard is in this stage, and cuts off some nodes. Most voters stay on the other side.
@@ -255,7 +255,7 @@ pub enum Kind {
     Restart {
         /// Selects a running node, counted from the youngest.
         pick: usize,
-        /// Time from its end to its next life.
+        /// Time from its end to its next incarnation.
         down_ms: Millis,
     },
     /// An instance leaves for good, and a new one starts with another address and an empty disk, like a pod.
@@ -374,7 +374,7 @@ pub struct Options {
     pub skew_ms: i64,
     /// Whether one node may have a clock that is far off.
     pub outlier: bool,
-    /// A life that is away for this long is given up.
+    /// An incarnation that is away for this long is given up.
     pub replace_after_ms: Millis,
     /// Most shards that move at once.
     pub moves_at_once: usize,
@@ -394,7 +394,7 @@ pub struct Options {
     pub is_week: bool,
     /// Whether the entries of a node outlast its process.
     pub is_on_disk: bool,
-    /// The first epoch, and the number of the second life, if the cluster begins as an old one.
+    /// The first epoch, and the number of the second incarnation, if the cluster begins as an old one.
     pub age: Option<(u64, u16)>,
     /// The version at which the control planes found a cluster with the log, if not at the highest.
     pub version: Option<u16>,
@@ -517,8 +517,8 @@ impl Options {
         options
     }
 
-    /// The same world in a cluster that has at most six unused numbers for lives. Under the log its epochs soon reach
-    /// the turns of those numbers; a leaderless cluster has a version in which they would not rest.
+    /// The same world in a cluster that has at most six unused numbers for incarnations. Under the log its epochs soon
+    /// reach the turns of those numbers; a leaderless cluster has a version in which they would not rest.
     #[must_use]
     pub fn aged(self) -> Options {
         let epoch = if self.log.is_some() { (1 << 16) - 20 - self.seed % 61 } else { 1 };

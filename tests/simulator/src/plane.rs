@@ -52,7 +52,7 @@ pub enum Job {
 pub struct Disk {
     /// The id of the node.
     pub id: NodeId,
-    /// The number of the last life, as its cluster knows it.
+    /// The number of the last incarnation, as its cluster knows it.
     pub boot: u64,
     /// The last map.
     pub map: Option<Arc<Map>>,
@@ -95,7 +95,7 @@ impl Disk {
         }
     }
 
-    /// The data for the next life.
+    /// The data for the next incarnation.
     pub fn remembered(&self, planted: Planted) -> Remembered {
         let map = self.map.as_ref().map(|map| (**map).clone());
         let voter =
@@ -157,8 +157,9 @@ impl Plane {
         planted: Planted,
         seed: u64,
     ) -> Plane {
-        let named = disk.map.as_ref().and_then(|map| map.last_life_of(disk.id)).map_or(0, |life| life.about.boot);
-        disk.boot = match planted.has(Bug::SameLife) && disk.boot > 0 {
+        let named =
+            disk.map.as_ref().and_then(|map| map.last_life_of(disk.id)).map_or(0, |incarnation| incarnation.about.boot);
+        disk.boot = match planted.has(Bug::SameIncarnation) && disk.boot > 0 {
             true => disk.boot,
             false => control::boot_after(disk.boot.max(named), wall).expect("no clock is that far ahead"),
         };
@@ -213,7 +214,7 @@ impl Plane {
         }
     }
 
-    /// The number of its life; 0 if it has none.
+    /// The number of its incarnation; 0 if it has none.
     pub fn me(&self) -> NodeNo {
         self.control.me()
     }

@@ -87,9 +87,9 @@ impl LongWork {
 /// A hash tag of a shard whose primary is that node.
 fn tag_at(nodes: &NodeProcesses, at: usize) -> Result<String, RunFailure> {
     nodes.wait(WHOLE, at, "is the primary of no shard", || {
-        let ((life, _), shards) = (nodes.life(at, at)?, nodes.ask(at, "SHARDS")?);
+        let ((incarnation, _), shards) = (nodes.incarnation(at, at)?, nodes.ask(at, "SHARDS")?);
         let shards = shards.as_array()?;
-        Some(key_in(shards.iter().position(|shard| shard["orderer"] == life)?, shards.len()))
+        Some(key_in(shards.iter().position(|shard| shard["orderer"] == incarnation)?, shards.len()))
     })
 }
 

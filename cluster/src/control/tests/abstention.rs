@@ -45,7 +45,8 @@ fn a_lone_node_restarts_at_once_or_listens_briefly_if_it_has_a_port() {
     }
 }
 
-/// Node 3 returns with the directory of its last life but one, while node 2 is dead. Returns after how long it votes.
+/// Node 3 returns with the directory of its last incarnation but one, while node 2 is dead. Returns after how long it
+/// votes.
 fn silence_of_old_directory(planted: Planted) -> Millis {
     let (mut world, id) = (on_disk(), candidate(3, 0).id);
     let yesterday = world.disks[&id].clone();

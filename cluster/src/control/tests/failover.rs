@@ -244,7 +244,8 @@ fn doubts_about_no_shard_or_another_term_or_for_a_stranger_are_dropped() {
         ShardDoubt { best: Some(NodeNo(9)), ..silent },
     ];
     for n in 1..=3 {
-        let bytes = world.nodes[&peer(n)].life.envelope(Body::Doubts { doubts: doubts.clone(), is_unfit: false });
+        let bytes =
+            world.nodes[&peer(n)].incarnation.envelope(Body::Doubts { doubts: doubts.clone(), is_unfit: false });
         world.push(peer(n), peer(1), What::Message(bytes));
     }
     assert!(!world.run_until(1000, |world| world.map_of(1).epoch > map.epoch));

@@ -22,7 +22,7 @@ fn its_cluster(world: &World) -> Option<u64> {
 
 /// The heartbeat of a member of cluster 77 with that boot arrives from the address of node `n`.
 fn heartbeat(world: &mut World, n: u16, boot: u64) {
-    let notice = BusyNotice { cluster: 77, boot, life: NodeNo(n), cores: Vec::new(), held_up: Vec::new() };
+    let notice = BusyNotice { cluster: 77, boot, incarnation: NodeNo(n), cores: Vec::new(), held_up: Vec::new() };
     world.push(peer(n), peer(1), What::Datagram(peer(n), notice.encode()));
     world.run_until(10, |_| false);
 }
@@ -124,7 +124,7 @@ fn a_node_that_has_served_for_longer_heeds_no_gossip() {
     assert!(!world.run_until(6000, |world| is_old_member(world, 2) || is_old_member(world, 3)));
 }
 
-/// Any node that was given a wrong seed may have started before this life.
+/// Any node that was given a wrong seed may have started before this incarnation.
 #[test]
 fn a_node_that_remembers_its_cluster_heeds_no_heartbeat() {
     let mut world = founded();

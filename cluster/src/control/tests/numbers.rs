@@ -1,8 +1,8 @@
-//! Clusters that have given all numbers for lives.
+//! Clusters that have given all numbers for incarnations.
 
 use super::*;
 
-/// Three nodes, whose lives have the numbers 1, 65,533 and 65,534. The next epochs have the turns of these.
+/// Three nodes, whose incarnations have the numbers 1, 65,533 and 65,534. The next epochs have the turns of these.
 fn run_out() -> World {
     let mut world = World::default();
     world.start(1, 1, founder());
@@ -31,12 +31,12 @@ fn a_node_restarts_through_the_turns_of_numbers_that_are_in_use() {
 
 /// The second node has slept for a lap. Meanwhile a fourth one has got the number of the third.
 #[test]
-fn lives_with_one_number_are_not_taken_for_each_other() {
+fn incarnations_with_one_number_are_not_taken_for_each_other() {
     let (mut world, mut out) = (run_out(), ControlOutput::default());
     let (now, mut later) = (world.clock(), Map::clone(world.nodes[&peer(1)].map().unwrap()));
     later.epoch += 1 << 16;
     later.members.last_mut().unwrap().about = candidate(4, 1);
-    let from_third = world.nodes[&peer(3)].life.envelope(Body::ClockAsked { sent: 0 });
+    let from_third = world.nodes[&peer(3)].incarnation.envelope(Body::ClockAsked { sent: 0 });
 
     let second = world.nodes.get_mut(&peer(2)).unwrap();
     second.learn(now, later, &mut out);

@@ -1,13 +1,14 @@
 //! What this core has promised to the cores whose leases rest on its answers.
 //!
 //! A bond ends when its time is over, or when its peer shows a later map. A closed link ends none: the peer's threads
-//! may read on. Bonds outlast a life, and a process begins with one for all that its predecessor may have promised.
+//! may read on. Bonds outlast an incarnation, and a process begins with one for all that its predecessor may have
+//! promised.
 
 use gridkv_engine::Millis;
 
 use crate::ids::NodeNo;
 
-/// A core of another node: its life, and its number there.
+/// A core of another node: its incarnation, and its number there.
 type BondPeer = (NodeNo, u16);
 
 #[derive(Clone, Copy, Debug)]

@@ -4,7 +4,7 @@
 //! All that stops a spread generation has one remedy, also a [miss](crate::generation::caution). Its lead asks to close
 //! it, and the shards that do not report in time are left out of the next one.
 //!
-//! Not here: who collects the reports (`control/eras.rs`), and the rule of the cut (`era/cut.rs`).
+//! Not here: who collects the reports (`control/generations.rs`), and the rule of the cut (`generation/cut.rs`).
 
 use std::collections::BTreeMap;
 

@@ -7,7 +7,7 @@
 //! Links join only cores that share a shard, and all first cores do. Each letter goes to the sequencer or comes from
 //! it, so another node has one stream. Letters keep their order on that way.
 //!
-//! Not here: the stream itself (`era/letter_stream`), and what a core does with a letter (`batches`).
+//! Not here: the stream itself (`generation/letter_stream`), and what a core does with a letter (`batches`).
 
 use std::collections::BTreeMap;
 

@@ -73,9 +73,9 @@ fn no_read_passes_an_owed_share_however_long_that_takes() {
     for (planted, verdict, found) in [(Planted::default(), CopyVerdict::Unfit, 1), (broken, CopyVerdict::Ready, 0)] {
         let world = &mut TrioWorld::planted([0; 3], EvictionPolicy::NoEviction, planted);
         let (key, (log, store)) = (key_of(world, 1), &mut world.nodes[0]);
-        let (hash, life) = (store.locate(&key), NodeNo(1));
+        let (hash, incarnation) = (store.locate(&key), NodeNo(1));
         let (anchor, patience_ms) = (log.view().shard(hash), u32::MAX);
-        let txn = TxnTry { coordinator: 1, number: 1, age: 1, term: 1, layout: 0, patience_ms, life, anchor };
+        let txn = TxnTry { coordinator: 1, number: 1, age: 1, term: 1, layout: 0, patience_ms, incarnation, anchor };
         let lock = TxnStep::Lock(scope_of([key.to_vec()], Vec::new()));
         log.begin_step(world.now, store, 0, (hash, Level::Quorum), &lock.to_bytes(&txn));
         world.run(10, 0);
@@ -88,7 +88,7 @@ fn no_read_passes_an_owed_share_however_long_that_takes() {
         assert_eq!(log.judge_copy((world.now, store), &ticket, 0, (hash, &key)), verdict);
 
         // While the shard has no quorum, other transactions are refused at once.
-        log.on_alive(world.now, store, [life].into(), &mut Outbox::new());
+        log.on_alive(world.now, store, [incarnation].into(), &mut Outbox::new());
         run_with_broken_link(world, 3000);
         let (log, store) = &mut world.nodes[0];
         log.begin_step(world.now, store, 0, (hash, Level::Quorum), &lock.to_bytes(&TxnTry { number: 2, ..txn }));

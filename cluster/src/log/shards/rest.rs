@@ -108,9 +108,12 @@ impl LogShards {
     /// Follows what a heartbeat says of cores that are stuck or held up.
     pub(super) fn on_unwell_peers(&mut self, now: Millis, notice: &BusyNotice) {
         self.alert(now, NOTICE_MS, |link| {
-            notice.cores.iter().any(|&(core, stall)| stall == CoreStall::Stuck && link.ends_at(notice.life, core))
+            notice
+                .cores
+                .iter()
+                .any(|&(core, stall)| stall == CoreStall::Stuck && link.ends_at(notice.incarnation, core))
         });
-        let is_peer = |&core: &u16| self.core.links.iter().any(|link| link.ends_at(notice.life, core));
+        let is_peer = |&core: &u16| self.core.links.iter().any(|link| link.ends_at(notice.incarnation, core));
         if notice.held_up.iter().any(is_peer) && !self.core.planted.has(Bug::RestsBesideHeldUpCore) {
             self.alert(now, HELD_UP_MS, |link| !link.is_busy());
         }

@@ -54,7 +54,7 @@ impl LogShards {
     pub fn on_busy(&mut self, now: Millis, notice: &BusyNotice) {
         self.on_unwell_peers(now, notice);
         for &(core, stall) in &notice.cores {
-            let is_meant = |link: &CoreLink| link.ends_at(notice.life, core);
+            let is_meant = |link: &CoreLink| link.ends_at(notice.incarnation, core);
             if stall == CoreStall::Busy {
                 self.excuse(is_meant);
                 continue;

@@ -164,15 +164,15 @@ fn on_disk_only_forwarded_requests_leave_without_the_journal() {
     assert_eq!(passing, forwarded);
 }
 
-/// A copy from an old directory has got all records, but has not heard of their commit. Its former life had applied
-/// them.
+/// A copy from an old directory has got all records, but has not heard of their commit. Its former incarnation had
+/// applied them.
 #[test]
 fn a_returned_copy_answers_no_read_alone_before_it_has_applied_what_made_it_current() {
     let mut world = warm_world();
     let ((log, store), out) = (&mut world.nodes[0], &mut Outbox::new());
     let (shard, mut cx) = lend!(log, 1, world.now, store, out);
-    let (worth, life, sure) = (CopyWorth::Short, NodeNo(0), LogPosition::default());
-    shard.copy.returned = Some(Box::new(ReturnedCopy { worth, life, epoch: 0, sure, shown: 0 }));
+    let (worth, incarnation, sure) = (CopyWorth::Short, NodeNo(0), LogPosition::default());
+    shard.copy.returned = Some(Box::new(ReturnedCopy { worth, incarnation, epoch: 0, sure, shown: 0 }));
     let last = shard.copy.log.push(&LogRecord::own(RecordKind::Upkeep, 0, &[], &[]));
     shard.copy.settle_return(&mut cx);
     assert!(shard.copy.returned.is_none() && !shard.copy.shows(LogPosition::default()));

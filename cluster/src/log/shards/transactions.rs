@@ -43,8 +43,8 @@ impl LogShards {
         }
     }
 
-    /// The same for a release whose client has waited for it in vain. That client's reads wait for the share, so it stays
-    /// under way until it has run or this life ends. The driver must bound how many there are.
+    /// The same for a release whose client has waited for it in vain. That client's reads wait for the share, so it
+    /// stays under way until it has run or this incarnation ends. The driver must bound how many there are.
     pub fn begin_owed_step(&mut self, now: Now, store: &mut Store, token: u64, to: (KeyHash, Level), step: &[u8]) {
         self.begin_step(now, store, token, to, step);
         let begun = self.requests.get_mut(self.requests.last_id | OF_STEP).expect("a request ends only in a turn");

@@ -25,7 +25,7 @@ struct ShardLogs {
 }
 
 impl ShardLogs {
-    /// Does all that the `awake` lives can do. Returns the nodes that report the shard as filled.
+    /// Does all that the `awake` incarnations can do. Returns the nodes that report the shard as filled.
     fn work(&mut self, placement: &Placement, awake: &BTreeSet<NodeNo>) -> Vec<NodeNo> {
         if self.losses != placement.losses {
             (self.losses, self.committed) = (placement.losses, RecordTerms::default());
@@ -104,7 +104,7 @@ impl LogWorld {
         self.apply(&MapChange::Admit(candidate(n, self.boots)));
     }
 
-    fn life(&self, n: u16) -> Option<NodeNo> {
+    fn incarnation(&self, n: u16) -> Option<NodeNo> {
         self.map.life_of(candidate(n, 1).id).map(|m| m.no)
     }
 
@@ -231,20 +231,20 @@ impl LogWorld {
     fn on_event(&mut self, event: LogEvent) -> Option<()> {
         match event {
             LogEvent::Common(Event::Start(n)) => self.start(n),
-            LogEvent::Common(Event::Crash(n)) => _ = self.view.down_since.insert(self.life(n)?, self.now),
-            LogEvent::Common(Event::Drain(n, on)) => self.apply(&MapChange::Drain(self.life(n)?, on)),
+            LogEvent::Common(Event::Crash(n)) => _ = self.view.down_since.insert(self.incarnation(n)?, self.now),
+            LogEvent::Common(Event::Drain(n, on)) => self.apply(&MapChange::Drain(self.incarnation(n)?, on)),
             LogEvent::Common(Event::Remove(n)) => {
-                self.apply(&MapChange::Lose(self.life(n).filter(|_| self.map.present().count() > 1)?));
+                self.apply(&MapChange::Lose(self.incarnation(n).filter(|_| self.map.present().count() > 1)?));
             }
             LogEvent::Common(Event::Pass(ms)) => self.now += ms,
             LogEvent::Common(Event::Turns(turns, lazy)) => {
                 (0..turns).for_each(|_| _ = self.turn(|no| lazy >> (no.0 % 16) & 1 == 1));
             }
-            LogEvent::Resume(n) => _ = self.view.down_since.remove(&self.life(n)?),
-            LogEvent::Stop(n, returns) => _ = self.view.leaving.insert(self.life(n)?, returns),
-            LogEvent::WrongClock(n) => _ = self.view.quarantined.insert(self.life(n)?),
+            LogEvent::Resume(n) => _ = self.view.down_since.remove(&self.incarnation(n)?),
+            LogEvent::Stop(n, returns) => _ = self.view.leaving.insert(self.incarnation(n)?, returns),
+            LogEvent::WrongClock(n) => _ = self.view.quarantined.insert(self.incarnation(n)?),
             LogEvent::Depose(n) => {
-                let no = self.life(n)?;
+                let no = self.incarnation(n)?;
                 self.depose(no, |p| p.replicas.iter().rev().map(|r| r.node).find(|&other| other != no));
             }
             LogEvent::Rest => self.rest(),
@@ -268,7 +268,7 @@ proptest! {
         world.view.quarantined.clear();
         world.rest();
         for n in 1..=7 {
-            match world.life(n).filter(|no| !world.view.leaving.contains_key(no)) {
+            match world.incarnation(n).filter(|no| !world.view.leaving.contains_key(no)) {
                 Some(no) => world.apply(&MapChange::Drain(no, false)),
                 None => world.start(n),
             }
@@ -366,11 +366,11 @@ fn a_stopping_primary_stays_a_second_only_if_it_answers_writes_early() {
         let begun = world.now;
         world.view.leaving.insert(NodeNo(1), true);
         world.hurry(|_| false);
-        if world.life(1).is_some() {
+        if world.incarnation(1).is_some() {
             world.now = world.planner.next_deadline().unwrap();
             world.hurry(|_| false);
         }
-        assert_eq!((world.life(1), world.now - begun), (None, stays));
+        assert_eq!((world.incarnation(1), world.now - begun), (None, stays));
         assert_eq!(world.count(is_first), world.steps.len(), "the sets stay as they are");
     }
 }
@@ -387,9 +387,9 @@ fn a_stopping_node_stays_after_a_loss_until_the_others_can_report_their_sync() {
         |(shard, p): (u16, &Placement)| ShardStep { shard, epoch: p.epoch, transition: Transition::AcceptLoss };
     world.apply(&MapChange::Steps((0..).zip(&world.map.placements).map(accept).collect()));
     world.hurry(|_| false);
-    assert_eq!(world.life(1), Some(NodeNo(1)));
+    assert_eq!(world.incarnation(1), Some(NodeNo(1)));
     world.rest();
-    assert_eq!(world.life(1), None);
+    assert_eq!(world.incarnation(1), None);
 }
 
 /// Only the dead node's copy is needed. A move for its sake is aborted for the node that still waits.
@@ -399,7 +399,7 @@ fn a_node_that_has_died_while_stopping_does_not_keep_another_from_leaving() {
     world.view.leaving = [(NodeNo(1), false), (NodeNo(2), true)].into();
     world.view.down_since.insert(NodeNo(1), world.now);
     world.rest();
-    assert_eq!(world.life(2), None);
+    assert_eq!(world.incarnation(2), None);
 }
 
 #[test]

@@ -10,12 +10,12 @@
 
 mod apply;
 mod expiry;
-mod lent;
-mod lent_bytes;
 mod mirrored;
 mod pending;
 mod pieces;
 mod rehearsal;
+mod remote;
+mod remote_bytes;
 mod results;
 #[cfg(test)]
 mod tests;
@@ -38,9 +38,9 @@ use crate::record::Meta;
 #[cfg(doc)]
 use crate::store::StoredEntries;
 
-pub use lent::{KeyLoan, LentEntry};
 pub use mirrored::MirroredChange;
 pub use pending::PendingCollections;
+pub use remote::{RemoteEntry, ScratchKeys};
 
 pub use pieces::{PieceOutcome, PiecePlace};
 

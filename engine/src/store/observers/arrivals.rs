@@ -53,7 +53,7 @@ pub(crate) struct StreamArrival {
 
 /// What travels with a lent stream that has readers.
 #[derive(Clone, Debug)]
-pub(crate) enum LentArrival {
+pub(crate) enum RemoteArrival {
     /// To the scratch store: the lowest ID that they have read.
     Awaited(EntryId),
     /// Back to the owner: a copy, and its bytes.
@@ -134,22 +134,22 @@ impl StreamArrivals {
 
     /// What a scratch store must know of a key.
     #[inline]
-    pub(crate) fn lend(&self, hash: KeyHash) -> Option<Box<LentArrival>> {
-        self.wanted_after(hash).map(|after| Box::new(LentArrival::Awaited(after)))
+    pub(crate) fn lend(&self, hash: KeyHash) -> Option<Box<RemoteArrival>> {
+        self.wanted_after(hash).map(|after| Box::new(RemoteArrival::Awaited(after)))
     }
 
     /// Ends a loan in a scratch store. Returns its copies, by their keys.
-    pub(crate) fn end_loan(&mut self) -> Vec<(Box<[u8]>, Box<LentArrival>)> {
+    pub(crate) fn end_loan(&mut self) -> Vec<(Box<[u8]>, Box<RemoteArrival>)> {
         let StreamArrivals { mut kept, order, .. } = std::mem::take(self);
         let kept = order.into_iter().filter_map(|(name, _, bytes)| Some((kept.remove(&name)?, bytes)));
-        kept.map(|(arrival, bytes)| (arrival.key.clone(), Box::new(LentArrival::Kept(arrival, bytes)))).collect()
+        kept.map(|(arrival, bytes)| (arrival.key.clone(), Box::new(RemoteArrival::Kept(arrival, bytes)))).collect()
     }
 
     /// Takes what has come with a lent key, in either direction.
-    pub(crate) fn take_lent(&mut self, hash: KeyHash, lent: LentArrival) {
+    pub(crate) fn take_lent(&mut self, hash: KeyHash, lent: RemoteArrival) {
         match lent {
-            LentArrival::Awaited(after) => _ = self.expect(hash, after),
-            LentArrival::Kept(arrival, bytes) => {
+            RemoteArrival::Awaited(after) => _ = self.expect(hash, after),
+            RemoteArrival::Kept(arrival, bytes) => {
                 let now = arrival.at;
                 self.keep((hash, self.count + 1), arrival, bytes, now);
                 self.wanted.iter_mut().for_each(|streams| _ = streams.remove(&hash));

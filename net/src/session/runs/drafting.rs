@@ -163,7 +163,7 @@ impl PipelineRun {
     /// Adds a command with several keys for a sequencer.
     fn add_whole(&mut self, (spec, args): CommandLine<'_>, back: &mut (impl CoreFacts + SequencedRuns + CallAccounts)) {
         if !self.are_on_one_core(spec.keys(args).map(|at| args[at]), back.placement()) {
-            (self.terms.remote_cores, self.terms.needs_loans) = (Some(PrimaryCores::default()), true);
+            (self.terms.remote_cores, self.terms.needs_remote_reads) = (Some(PrimaryCores::default()), true);
         }
         let first = spec.keys(args).next().map_or(KeyHash::MIN, |at| back.placement().keyspace().locate(args[at]));
         self.add_command((spec, args), first, back);

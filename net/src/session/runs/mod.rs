@@ -23,12 +23,12 @@
 //! | file | decides |
 //! |---|---|
 //! | this one | how the replies are gathered, and what follows a refusal |
-//! | `survey` | whether a pipeline needs a run, or can stay on this core |
+//! | `lookahead` | whether a pipeline needs a run, or can stay on this core |
 //! | `drafting` | which commands join a run, and what its cores are told |
 
 mod drafting;
 pub mod limits;
-mod survey;
+mod lookahead;
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -45,7 +45,7 @@ use crate::resp::{Protocol, Writer};
 use crate::sequence::{RunCosts, RunRefusal, RunTerms};
 
 pub(super) use drafting::{are_bounded, has_runs, stays_in_run};
-pub(super) use survey::InputSpan;
+pub(super) use lookahead::InputSpan;
 
 /// A run takes no further command if it has so many bytes. Then a packet of half that size is whole, even behind
 /// another one.

@@ -29,7 +29,7 @@ use gridkv_cluster::generation::{KeyWish, LentChanges, LentEnd, LentReply, LentR
 use gridkv_cluster::log::RequestRun;
 use gridkv_engine::Millis;
 use gridkv_engine::coding::take_field;
-use gridkv_engine::store::{LentEntry, Store};
+use gridkv_engine::store::{RemoteEntry, Store};
 use gridkv_net::request::packed::WatchedState;
 
 use self::steps::{named_keys, steps_of};
@@ -40,7 +40,7 @@ use super::runner::LogRunner;
 use super::runs;
 use super::spanning::push_result;
 use crate::clock::{random_seed, unix_us};
-use crate::data::atomic::{AtomicWork, LentKeys, SEQUENCED_SCRIPT};
+use crate::data::atomic::{AtomicWork, RemoteKeys, SEQUENCED_SCRIPT};
 use crate::data::run::{StoreRole, is_unchanged};
 use crate::data::share::ShareRequest;
 
@@ -62,7 +62,7 @@ impl LogRunner<'_> {
     /// Whether the only piece of a sequenced request cannot run on one store of this node, or may take too long there.
     pub(super) fn runs_on_loan(store: &mut Store, piece: &[u8]) -> bool {
         encoding::with_start(piece, None, |request| match request {
-            Ok(LoggedRequest::Run(bytes)) => runs::needs_loans(bytes),
+            Ok(LoggedRequest::Run(bytes)) => runs::needs_remote_reads(bytes),
             Ok(LoggedRequest::Share(ShareRequest::Works(mut works))) => {
                 store.owned().len() < store.keyspace().shards.get().into()
                     || take_field(&mut works)
@@ -89,7 +89,7 @@ impl LogRunner<'_> {
             *batch = LentSteps { steps, seed: random_seed(), now_us, spent: Duration::ZERO };
             return LentEnd::Wants(named_keys(&mut batch.steps, &round, MOST_KEYS));
         }
-        let mut keys = LentKeys::new(batch.seed, false, false);
+        let mut keys = RemoteKeys::new(batch.seed, false, false);
         (keys.now_us, keys.is_time_fixed, keys.is_sequenced) = (batch.now_us, round.number >= FIXED_FROM, true);
         keys.add_entries(round.keys.values().filter_map(|key| key.entry.as_ref().ok()).cloned());
         while !batch.steps.is_empty() && !self.is_quarantined {
@@ -108,7 +108,7 @@ impl LogRunner<'_> {
                 }
                 (Some(step), _) | (None, Some(step)) => step,
                 _ if tried.has_overrun => batch.steps.len(),
-                _ if tried.changed.iter().map(LentEntry::bytes).sum::<usize>() > MOST_CHANGED => {
+                _ if tried.changed.iter().map(RemoteEntry::bytes).sum::<usize>() > MOST_CHANGED => {
                     tried.results.len() / 2
                 }
                 _ => return self.finish_batch(&batch.steps, tried, round),

@@ -9,7 +9,7 @@ use gridkv_cluster::log::UsedShards;
 use gridkv_cluster::planted::Planted;
 use gridkv_cluster::spanning::moving::is_below_floor;
 use gridkv_engine::reply::Reply;
-use gridkv_engine::store::{LentEntry, Store};
+use gridkv_engine::store::{RemoteEntry, Store};
 use gridkv_net::request::packed::{Transaction, WatchedState};
 use gridkv_net::resp::Writer;
 
@@ -18,8 +18,8 @@ use super::super::runner::LogRunner;
 use super::super::runs::{self, PieceShards, SequencerPlace};
 use super::steps::run_in;
 use crate::data::atomic::{
-    self, AtomicWork, KeySpan, LentKeys, LentRun, ROUND_BYTES, ROUND_SLICE, SEQUENCED_SCRIPT, WorkHalt, WorkReach,
-    WorkResult,
+    self, AtomicWork, KeySpan, ROUND_BYTES, ROUND_SLICE, RemoteKeys, RemoteKeysRun, SEQUENCED_SCRIPT, WorkHalt,
+    WorkReach, WorkResult,
 };
 use crate::data::run::{CallSender, Runner, StoreRole};
 use crate::messages::authors::KeyAuthor;
@@ -39,7 +39,7 @@ pub(super) enum StepOutcome {
 pub(super) struct LentTry {
     /// Those of the first steps.
     pub(super) results: Vec<StepOutcome>,
-    pub(super) changed: Vec<LentEntry>,
+    pub(super) changed: Vec<RemoteEntry>,
     /// The hits and the misses of its works.
     pub(super) reads: (u64, u64),
     /// The first step that has missed keys which can still be wished.
@@ -54,7 +54,7 @@ impl LogRunner<'_> {
     pub(super) fn try_steps(
         &mut self,
         steps: &mut [LentStep],
-        keys: &mut LentKeys,
+        keys: &mut RemoteKeys,
         round: &mut LentRound<'_>,
     ) -> LentTry {
         let (store, tools) = (keys.in_store_for(self.tools, round.store, round.wall), self.tools);
@@ -106,7 +106,7 @@ impl LogRunner<'_> {
     /// `None` if the work needs the ledger.
     fn try_work(
         &mut self,
-        (store, run, round): (&mut Store, &mut LentRun<'_>, &LentRound<'_>),
+        (store, run, round): (&mut Store, &mut RemoteKeysRun<'_>, &LentRound<'_>),
         work: &AtomicWork,
     ) -> Option<Result<WorkResult, WorkHalt>> {
         let (now, began) = (round.wall, Instant::now());

@@ -48,17 +48,17 @@ pub(super) struct PieceTerms {
     /// Whether it wants nothing done, rather than a part, if the replies are longer.
     pub(super) may_grow: bool,
     /// Whether it has the keys of several cores.
-    pub(super) needs_loans: bool,
+    pub(super) needs_remote_reads: bool,
 }
 
-pub(super) fn begin_piece(out: &mut Vec<u8>, PieceTerms { most_replied, may_grow, needs_loans }: PieceTerms) {
+pub(super) fn begin_piece(out: &mut Vec<u8>, PieceTerms { most_replied, may_grow, needs_remote_reads }: PieceTerms) {
     out.push(encoding::RUN);
-    out.extend((u32::from(needs_loans) << 31 | u32::from(may_grow) << 30 | most_replied as u32).to_le_bytes());
+    out.extend((u32::from(needs_remote_reads) << 31 | u32::from(may_grow) << 30 | most_replied as u32).to_le_bytes());
 }
 
 /// That of [`PieceTerms`], from the bytes behind the form.
-pub(crate) fn needs_loans(bytes: &[u8]) -> bool {
-    read_piece(bytes).is_some_and(|(terms, _)| terms.needs_loans)
+pub(crate) fn needs_remote_reads(bytes: &[u8]) -> bool {
+    read_piece(bytes).is_some_and(|(terms, _)| terms.needs_remote_reads)
 }
 
 #[inline]
@@ -73,10 +73,10 @@ pub(super) fn push_request(out: &mut Vec<u8>, place: RequestPlace, frame: &Frame
 /// Its terms and its requests, from the bytes behind the form.
 pub(super) fn read_piece(mut rest: &[u8]) -> Option<(PieceTerms, impl Iterator<Item = (RequestPlace, &[u8])> + Clone)> {
     let word = take_u32(&mut rest)?;
-    let (most_replied, may_grow, needs_loans) =
+    let (most_replied, may_grow, needs_remote_reads) =
         ((word & (u32::MAX >> 2)) as usize, word >> 30 & 1 == 1, word >> 31 == 1);
     let next = move || Some((RequestPlace::from_word(take_u32(&mut rest)?), take_field(&mut rest)?));
-    Some((PieceTerms { most_replied, may_grow, needs_loans }, std::iter::from_fn(next)))
+    Some((PieceTerms { most_replied, may_grow, needs_remote_reads }, std::iter::from_fn(next)))
 }
 
 /// Makes room for the length of an answer. Returns where its bytes begin.
@@ -218,7 +218,7 @@ mod tests {
             is_in_whole,
             is_part,
         });
-        let terms = PieceTerms { most_replied: 0x4000, may_grow: true, needs_loans: false };
+        let terms = PieceTerms { most_replied: 0x4000, may_grow: true, needs_remote_reads: false };
         begin_piece(&mut piece, terms);
         frames.frames().zip(places).for_each(|(frame, place)| push_request(&mut piece, place, &frame.unwrap()));
         assert_eq!(piece, b"\x0b\x00\x40\0\x40\x01\0\0\x40\x05\0\0\0\x42\x01\0kv\x02\0\0\x80\x02\0\0\0\x41k");

@@ -33,10 +33,11 @@ pub(crate) fn terms_of_calls(frames: &Batch, keyspace: Keyspace, cores: PrimaryC
         each_request(frames, |head, request| {
             if matches!(request, Request::Command(..)) {
                 let first = core_of(KeyHash(head.hash));
-                each_key(&request, &mut |key| terms.needs_loans |= core_of(keyspace.locate(key)) != first);
+                each_key(&request, &mut |key| terms.needs_remote_reads |= core_of(keyspace.locate(key)) != first);
             }
         });
     }
-    (terms.conn, terms.remote_cores) = (LOCAL, Some(if terms.needs_loans { PrimaryCores::default() } else { cores }));
+    (terms.conn, terms.remote_cores) =
+        (LOCAL, Some(if terms.needs_remote_reads { PrimaryCores::default() } else { cores }));
     terms
 }

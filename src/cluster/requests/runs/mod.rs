@@ -45,7 +45,7 @@ use slab::Slab;
 use smallvec::SmallVec;
 
 use self::bytes::{PieceAnswers, PieceTerms, RequestPlace};
-pub(super) use self::bytes::{needs_loans, note_refusal, rewrite_errors};
+pub(super) use self::bytes::{needs_remote_reads, note_refusal, rewrite_errors};
 pub(crate) use self::calls::{keys_of_run, may_join_run, terms_of_calls};
 use self::progress::{RunExecution, foresee};
 pub(super) use self::sequencer::{PieceShards, SequencerPlace, each_key_of_piece, each_needed_key};
@@ -222,7 +222,7 @@ impl PendingRun {
         let (conn, wholes, cores) = (terms.conn, terms.wholes.clone(), terms.remote_cores.clone().unwrap_or_default());
         let cores = if only_shard.is_some() { PrimaryCores::default() } else { cores };
         let may_grow = most_replied < progress::MOST_REPLIED;
-        let terms = PieceTerms { most_replied, may_grow, needs_loans: terms.needs_loans };
+        let terms = PieceTerms { most_replied, may_grow, needs_remote_reads: terms.needs_remote_reads };
         PendingRun {
             frames,
             conn,

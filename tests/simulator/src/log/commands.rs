@@ -228,8 +228,8 @@ impl RequestRunner for CommandRunner<'_> {
         self.lists.borrow_mut().run_piece(run, self.map, used, reply)
     }
 
-    fn needs_loans(&mut self, _: &mut Store, piece: &[u8]) -> bool {
-        lent::needs_loans(piece)
+    fn needs_remote_reads(&mut self, _: &mut Store, piece: &[u8]) -> bool {
+        lent::needs_remote_reads(piece)
     }
 
     fn run_lent(&mut self, round: LentRound<'_>) -> LentEnd {

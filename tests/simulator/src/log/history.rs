@@ -87,7 +87,7 @@ pub enum Told {
 pub struct LogOp {
     /// Its client.
     pub client: usize,
-    /// The node that began it, and its life.
+    /// The node that began it, and its incarnation.
     pub origin: (usize, NodeNo),
     /// Its shard.
     pub shard: u16,

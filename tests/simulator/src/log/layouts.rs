@@ -8,7 +8,7 @@ use gridkv_cluster::log::RequestRun;
 use gridkv_cluster::spanning::step::PASSED;
 use gridkv_engine::database::Database;
 use gridkv_engine::hash::KeyHash;
-use gridkv_engine::store::{LentEntry, MovingKeys, Store};
+use gridkv_engine::store::{MovingKeys, RemoteEntry, Store};
 use gridkv_engine::together::TogetherRules;
 use gridkv_engine::together::layout::GroupLayout;
 
@@ -119,7 +119,8 @@ impl<'a> LayoutRequest<'a> {
                 entries.iter().take(MOVED_KEYS).for_each(|entry| entry.write(reply));
             }
             LayoutRequest::Changes(entries) => {
-                for entry in LentEntry::read_all(entries, store.keyspace(), false).expect("a mover has written them") {
+                for entry in RemoteEntry::read_all(entries, store.keyspace(), false).expect("a mover has written them")
+                {
                     store.take_over(entry, wall).expect("such a world has no limits");
                 }
             }
@@ -131,7 +132,7 @@ impl<'a> LayoutRequest<'a> {
 pub fn swept(reply: &[u8], cells: &ListCells) -> MovingKeys {
     let (next, entries) = reply.split_first_chunk().expect("it begins with a position");
     MovingKeys {
-        entries: LentEntry::read_all(entries, cells.keyspace, false).expect("a store has written them"),
+        entries: RemoteEntry::read_all(entries, cells.keyspace, false).expect("a store has written them"),
         next: Some(KeyHash(u64::from_le_bytes(*next))).filter(|next| *next != KeyHash::MIN),
     }
 }

@@ -16,7 +16,7 @@ use super::lists::{ListAction, ListCells};
 const MOST_REQUESTS: usize = 3;
 
 /// Whether a piece is such a request.
-pub fn needs_loans(piece: &[u8]) -> bool {
+pub fn needs_remote_reads(piece: &[u8]) -> bool {
     ListCells::actions(piece).is_some_and(|(_, mut all)| matches!(all.next(), Some((_, ListAction::Pass))))
 }
 

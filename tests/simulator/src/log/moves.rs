@@ -15,7 +15,7 @@ use gridkv_cluster::spanning::moving::{
 use gridkv_cluster::spanning::step::{LockScope, ShardShare, TxnTry};
 use gridkv_engine::Millis;
 use gridkv_engine::hash::{KeyHash, Keyspace, ShardId};
-use gridkv_engine::store::{LentEntry, MovingKeys};
+use gridkv_engine::store::{MovingKeys, RemoteEntry};
 use gridkv_engine::together::TogetherRules;
 use gridkv_engine::together::layout::{GroupLayout, LAYOUT_SHARD, RuleSet};
 
@@ -217,7 +217,7 @@ impl LayoutHost for TaskHost {
     async fn share(
         &mut self,
         _: ShardId,
-        changes: Vec<LentEntry>,
+        changes: Vec<RemoteEntry>,
         _: &GroupLayout,
     ) -> Result<ShardShare<'static>, String> {
         let mut entries = Vec::new();

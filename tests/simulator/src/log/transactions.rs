@@ -49,7 +49,7 @@ pub struct TaskPost {
     pub mono_us: u64,
     #[expect(missing_docs)]
     pub wall_us: u64,
-    /// The map of its core, and the life there.
+    /// The map of its core, and the incarnation there.
     pub view: Option<(Arc<Map>, NodeNo)>,
     /// The name of its coordinator, and the number of that one's last try.
     pub name: (u64, u64),
@@ -60,7 +60,7 @@ pub struct TaskPost {
     /// It wants a pause of up to so many microseconds; the driver takes this when that is over.
     pub pause: Option<u64>,
     /// It wants to read lists from its node's own copies; the driver takes this when it has the verdict.
-    pub copy_wish: Option<CopyWish>,
+    pub copy_query: Option<CopyQuery>,
     /// The cells of those lists, if the copies were fit.
     pub copied: Option<Vec<CellNo>>,
     /// Its client's reply, if that leaves before the task ends.
@@ -73,7 +73,7 @@ pub struct TaskPost {
 
 /// A read that needs no request.
 #[derive(Debug)]
-pub struct CopyWish {
+pub struct CopyQuery {
     /// Inner keys.
     pub keys: Vec<Vec<u8>>,
     /// The version of the layout that has named them.
@@ -104,8 +104,8 @@ pub struct TaskHost {
 }
 
 impl TaskHost {
-    fn life(&self) -> Option<NodeNo> {
-        self.post.borrow().view.as_ref().map(|(_, life)| *life)
+    fn incarnation(&self) -> Option<NodeNo> {
+        self.post.borrow().view.as_ref().map(|(_, incarnation)| *incarnation)
     }
 
     pub(super) async fn request(&self, form: RequestForm, requests: Vec<(ShardId, Vec<u8>)>) -> Vec<StepResult> {
@@ -136,7 +136,7 @@ impl TxnHost for TaskHost {
 
     fn new_try(&mut self, anchor: ShardId, patience_ms: u32) -> Option<TxnTry> {
         let post = &mut *self.post.borrow_mut();
-        let (map, life) = post.view.as_ref().filter(|(_, life)| *life != NodeNo(0))?;
+        let (map, incarnation) = post.view.as_ref().filter(|(_, incarnation)| *incarnation != NodeNo(0))?;
         let (age, term) =
             (*self.age.get_or_insert((post.wall_us << 12) | (self.task % 4096)), map.placement(anchor).term());
         (post.name.1, post.unanswered.0) = (post.name.1 + 1, Some(map.clone()));
@@ -147,7 +147,7 @@ impl TxnHost for TaskHost {
             term,
             layout: self.layout,
             patience_ms,
-            life: *life,
+            incarnation: *incarnation,
             anchor,
         })
     }
@@ -185,7 +185,7 @@ impl TxnHost for TaskHost {
 
 /// What a client asks for.
 #[derive(Clone, Debug)]
-pub struct ListWish {
+pub struct ListQuery {
     /// The id that it appends.
     pub id: u32,
     /// Different lists, each with whether it appends to it.
@@ -204,7 +204,7 @@ pub struct ListWish {
     pub lag: u64,
 }
 
-impl ListWish {
+impl ListQuery {
     /// That of its linearizable reads. No write rests on a lease.
     pub fn level(&self) -> Level {
         if self.id.is_multiple_of(5) || self.lists.iter().any(|list| list.1) { Level::All } else { LEASED }
@@ -226,7 +226,7 @@ pub enum ListFailure {
 /// One transaction.
 pub struct ListWork {
     host: TaskHost,
-    wish: ListWish,
+    query: ListQuery,
     /// They name its keys.
     rules: TogetherRules,
     /// The lists of the present try, and what it has read of them.
@@ -238,11 +238,11 @@ pub struct ListWork {
 
 impl ListWork {
     /// Runs a transaction. After a refusal it learns a newer layout, and names its keys again.
-    pub async fn run_to_end(host: TaskHost, wish: ListWish, timeout_ms: Millis, planted: Planted) -> ListsFound {
+    pub async fn run_to_end(host: TaskHost, query: ListQuery, timeout_ms: Millis, planted: Planted) -> ListsFound {
         let (call, known) = (host.post.borrow().mono_us, host.layouts.borrow().of(host.node));
-        let older = host.layouts.borrow().by_version.get(&known.version().saturating_sub(wish.lag)).cloned();
-        let rules = if wish.lag == 0 { known } else { older.unwrap_or(TogetherRules::NONE) };
-        let mut work = ListWork { host, wish, rules, found: Vec::new(), anchor: ShardId(0), told: BTreeMap::new() };
+        let older = host.layouts.borrow().by_version.get(&known.version().saturating_sub(query.lag)).cloned();
+        let rules = if query.lag == 0 { known } else { older.unwrap_or(TogetherRules::NONE) };
+        let mut work = ListWork { host, query, rules, found: Vec::new(), anchor: ShardId(0), told: BTreeMap::new() };
         for _ in 0..MOST_NAMES {
             work.host.layout = work.rules.version();
             match work.run_as_named(timeout_ms, planted).await {
@@ -251,8 +251,8 @@ impl ListWork {
                 Ok(()) => {
                     let (cells, time) = (&mut *work.host.cells.borrow_mut(), call..work.host.post.borrow().mono_us);
                     // A script is answered although a shard has yet to get its share.
-                    for &(list, ..) in work.found.iter().filter(|found| found.2 && !work.wish.strays) {
-                        cells.appends.push(AnsweredAppend { list, id: work.wish.id, time: time.clone() });
+                    for &(list, ..) in work.found.iter().filter(|found| found.2 && !work.query.strays) {
+                        cells.appends.push(AnsweredAppend { list, id: work.query.id, time: time.clone() });
                         cells.existing.insert(list);
                     }
                     return Ok(work.found);
@@ -279,14 +279,14 @@ impl ListWork {
 
     /// Runs it as the product does: within one shard as a plain request, and otherwise through a coordinator.
     async fn run_as_named(&mut self, timeout_ms: Millis, planted: Planted) -> Result<(), ListFailure> {
-        self.found = self.wish.lists.iter().map(|&(list, appends)| (list, 0, appends)).collect();
-        let only_reads = self.wish.lists.iter().all(|(_, appends)| !appends);
-        if only_reads && self.wish.asks_copies && self.read_copies().await {
+        self.found = self.query.lists.iter().map(|&(list, appends)| (list, 0, appends)).collect();
+        let only_reads = self.query.lists.iter().all(|(_, appends)| !appends);
+        if only_reads && self.query.asks_copies && self.read_copies().await {
             return Ok(());
         }
-        if !self.wish.strays && (self.by_shard().len() == 1 || planted.has(Bug::RunsInParts)) {
+        if !self.query.strays && (self.by_shard().len() == 1 || planted.has(Bug::RunsInParts)) {
             let form = if only_reads {
-                (RequestKind::Read, self.wish.level())
+                (RequestKind::Read, self.query.level())
             } else {
                 (RequestKind::Conditional, Level::Quorum)
             };
@@ -298,24 +298,24 @@ impl ListWork {
             }
             return ran.map_err(|it| if is_whole { it } else { ListFailure::Step(StepError::Unknown) });
         }
-        if self.wish.is_sequenced && self.run_sequenced().await? {
+        if self.query.is_sequenced && self.run_sequenced().await? {
             return Ok(());
         }
-        if only_reads && !self.wish.strays && read_without_locks(self, planted).await? {
+        if only_reads && !self.query.strays && read_without_locks(self, planted).await? {
             return Ok(());
         }
-        if self.wish.watches {
+        if self.query.watches {
             let unsent = |failure| {
                 if let ListFailure::Step(_) = failure { ListFailure::Step(StepError::NotDone) } else { failure }
             };
             self.collect(&self.shards(), ReadAge::Present).await.map_err(unsent)?;
         }
         let mut coordinator = TxnCoordinator::new(self.host.clone(), 2 * timeout_ms, planted);
-        self.host.post.borrow_mut().owed = self.wish.is_quick.then(Vec::new);
+        self.host.post.borrow_mut().owed = self.query.is_quick.then(Vec::new);
         let end = coordinator.run(self).await;
         let owed = self.host.post.borrow_mut().owed.take().filter(|owed| !owed.is_empty());
         if let (Some(owed), TxnEnd::Committed(replies)) = (owed, &end) {
-            if !self.wish.strays && !self.wish.watches {
+            if !self.query.strays && !self.query.watches {
                 self.told.extend(replies.clone());
                 let replies = self.shards().iter().map(|shard| Ok(self.told[shard].clone())).collect();
                 self.take(&self.shards(), replies)?;
@@ -324,12 +324,12 @@ impl ListWork {
         }
         match end {
             // What it has watched counts as what it has found.
-            TxnEnd::Committed(replies) if self.wish.watches && replies.len() == self.by_shard().len() => Ok(()),
+            TxnEnd::Committed(replies) if self.query.watches && replies.len() == self.by_shard().len() => Ok(()),
             TxnEnd::Refused(_) => {
                 self.found.clear();
                 Ok(())
             }
-            TxnEnd::Committed(_) if self.wish.strays => Ok(()),
+            TxnEnd::Committed(_) if self.query.strays => Ok(()),
             TxnEnd::Committed(mut replies) => {
                 let replies = self.by_shard().into_keys().map(|shard| replies.remove(&shard).ok_or(StepError::Unknown));
                 self.take(&self.shards(), replies.collect())
@@ -343,11 +343,11 @@ impl ListWork {
     /// Runs it as one request: with a piece for each shard, or on lent keys. Returns false if nothing was done.
     async fn run_sequenced(&mut self) -> Result<bool, ListFailure> {
         let (mut request, mut places) = (Vec::new(), BTreeMap::<ShardId, Vec<usize>>::new());
-        let is_lent = self.wish.id % 5 < 2;
+        let is_lent = self.query.id % 5 < 2;
         let place_of = |at| self.name_of(if is_lent { 0 } else { at }).0;
         (0..self.found.len()).for_each(|at| places.entry(place_of(at)).or_default().push(at));
         let action = |at: &usize| {
-            (self.name_of(*at).1, if self.found[*at].2 { ListAction::Append(self.wish.id) } else { ListAction::Read })
+            (self.name_of(*at).1, if self.found[*at].2 { ListAction::Append(self.query.id) } else { ListAction::Read })
         };
         for (shard, places) in &places {
             let actions = is_lent.then_some((0, ListAction::Pass)).into_iter().chain(places.iter().map(action));
@@ -372,8 +372,10 @@ impl ListWork {
         let names = Vec::from_iter((0..self.found.len()).map(|at| self.name_of(at).1));
         let keys = names.into_iter().map(|name| self.host.cells.borrow().names[name].1.clone()).collect();
         let post = &self.host.post;
-        post.borrow_mut().copy_wish = Some(CopyWish { keys, layout: self.host.layout, read: None, has_lagged: false });
-        std::future::poll_fn(|_| if post.borrow().copy_wish.is_some() { Poll::Pending } else { Poll::Ready(()) }).await;
+        post.borrow_mut().copy_query =
+            Some(CopyQuery { keys, layout: self.host.layout, read: None, has_lagged: false });
+        std::future::poll_fn(|_| if post.borrow().copy_query.is_some() { Poll::Pending } else { Poll::Ready(()) })
+            .await;
         let Some(cells) = post.borrow_mut().copied.take() else { return false };
         self.found.iter_mut().zip(cells).for_each(|(found, cell)| found.1 = cell);
         true
@@ -383,7 +385,7 @@ impl ListWork {
     async fn answer_and_release(&mut self, owed: Vec<(ShardId, Vec<u8>)>) -> Result<(), ListFailure> {
         let (txn, _) = TxnStep::read(&owed[0].1).expect("the coordinator has written it");
         self.host.post.borrow_mut().answer = Some(Ok(self.found.clone()));
-        let (steps, before, life) = (owed.len(), self.found.clone(), self.host.life());
+        let (steps, before, incarnation) = (owed.len(), self.found.clone(), self.host.incarnation());
         let reads = self.requests(self.host.layout, false).into_iter();
         let reads = reads.map(|(shard, bytes)| (shard, RequestForm::Plain(RequestKind::Read, Level::One), bytes));
         let releases = owed.into_iter().map(|(shard, step)| (shard, RequestForm::OwedStep, step));
@@ -394,15 +396,15 @@ impl ListWork {
         if is_settled {
             self.host.tell(vec![(txn.anchor, TxnStep::Forget.to_bytes(&txn))]);
         }
-        if read.is_err() && !is_settled && self.host.life() == life {
+        if read.is_err() && !is_settled && self.host.incarnation() == incarnation {
             read = self.run_plain((RequestKind::Read, Level::One), self.host.layout, false).await;
         }
         let (cells, found) = (&mut *self.host.cells.borrow_mut(), std::mem::replace(&mut self.found, before));
-        let lacks = |it: &&(usize, CellNo, bool)| it.2 && !cells.list_of(it.1).contains(&self.wish.id.into());
+        let lacks = |it: &&(usize, CellNo, bool)| it.2 && !cells.list_of(it.1).contains(&self.query.id.into());
         if let Some((list, ..)) = found.iter().filter(|_| read.is_ok()).find(lacks) {
             cells
                 .missed
-                .get_or_insert(format!("the node of transaction {} has read list {list} without it", self.wish.id));
+                .get_or_insert(format!("the node of transaction {} has read list {list} without it", self.query.id));
         }
         if is_settled { Ok(()) } else { Err(ListFailure::Step(StepError::Unknown)) }
     }
@@ -423,7 +425,7 @@ impl ListWork {
 
     /// Whether it reads like a scan.
     fn walks(&self) -> bool {
-        self.wish.is_quick && self.by_shard().len() == 1 && self.found.iter().all(|found| !found.2)
+        self.query.is_quick && self.by_shard().len() == 1 && self.found.iter().all(|found| !found.2)
     }
 
     /// A request for each shard, which appends only if it `writes`.
@@ -431,7 +433,7 @@ impl ListWork {
         let walks = self.walks();
         let action = |at: usize| {
             let read = if walks { ListAction::Walk } else { ListAction::Read };
-            (self.name_of(at).1, if self.found[at].2 && writes { ListAction::Append(self.wish.id) } else { read })
+            (self.name_of(at).1, if self.found[at].2 && writes { ListAction::Append(self.query.id) } else { read })
         };
         self.by_shard()
             .into_iter()
@@ -461,9 +463,9 @@ impl ListWork {
         let scope = |(shard, places): (ShardId, Vec<usize>)| {
             let expected = places.iter().map(|at| (self.name_of(*at).1, ListAction::Expect(self.found[*at].1)));
             let read = places.iter().map(|at| (self.name_of(*at).1, ListAction::Read));
-            let check = match self.wish {
-                ListWish { watches: true, .. } => ListCells::request(UNSTAMPED, expected),
-                ListWish { is_quick: true, strays: false, .. } => ListCells::request(
+            let check = match self.query {
+                ListQuery { watches: true, .. } => ListCells::request(UNSTAMPED, expected),
+                ListQuery { is_quick: true, strays: false, .. } => ListCells::request(
                     UNSTAMPED,
                     [(self.name_of(places[0]).1, ListAction::Pass)].into_iter().chain(read),
                 ),
@@ -478,18 +480,18 @@ impl ListWork {
         if self.run_plain((RequestKind::Read, Level::One), UNSTAMPED, false).await.is_err() {
             return WorkVerdict::Again;
         }
-        let named = self.wish.lists.len();
+        let named = self.query.lists.len();
         if self.found.len() == named {
             let (cells, is_new) =
                 (self.host.cells.borrow(), |list: &usize| self.found.iter().all(|found| found.0 != *list));
-            let from = 5 * cells.end_of(self.found[0].1).0 + self.wish.id as usize;
+            let from = 5 * cells.end_of(self.found[0].1).0 + self.query.id as usize;
             let stray = (from..).map(|list| list % cells.usual).find(is_new).expect("there are more lists");
             drop(cells);
             self.found.push((stray, 0, true));
             return WorkVerdict::More(self.locks(|_, at| at == named));
         }
         let share = |(shard, places): (ShardId, Vec<usize>)| {
-            let append = |at: usize| self.host.cells.borrow_mut().append(self.found[at].1, self.wish.id);
+            let append = |at: usize| self.host.cells.borrow_mut().append(self.found[at].1, self.query.id);
             let changed = places.into_iter().filter(|at| self.found[*at].2);
             let puts: Vec<_> = changed.map(|at| (self.name_of(at).1, ListAction::Put(append(at)))).collect();
             (
@@ -507,13 +509,13 @@ impl ListWork {
 
 impl TxnWork for ListWork {
     fn plan(&mut self, busy: Option<ShardId>) -> (ShardId, WantedLocks) {
-        self.found.truncate(self.wish.lists.len());
-        self.anchor = busy.filter(|_| !self.wish.strays).unwrap_or(self.name_of(0).0);
-        (self.anchor, self.locks(|shard, _| self.wish.strays || shard != self.anchor))
+        self.found.truncate(self.query.lists.len());
+        self.anchor = busy.filter(|_| !self.query.strays).unwrap_or(self.name_of(0).0);
+        (self.anchor, self.locks(|shard, _| self.query.strays || shard != self.anchor))
     }
 
     async fn run(&mut self, _: &TxnTry, granted: Vec<(ShardId, Vec<u8>)>) -> WorkVerdict {
-        if self.wish.strays {
+        if self.query.strays {
             return self.run_on_values().await;
         }
         self.told = granted.into_iter().filter_map(|(shard, reply)| Some((shard, reply.get(4..)?.to_vec()))).collect();
@@ -534,7 +536,7 @@ impl TxnReads for ListWork {
     async fn collect(&mut self, shards: &[ShardId], age: ReadAge) -> Result<(), ListFailure> {
         let mut requests = self.requests(self.host.layout, false);
         requests.retain(|(shard, _)| shards.contains(shard));
-        let level = if age == ReadAge::Present { self.wish.level() } else { Level::One };
+        let level = if age == ReadAge::Present { self.query.level() } else { Level::One };
         let replies = self.host.request(RequestForm::Plain(RequestKind::Read, level), requests).await;
         self.take(shards, replies)
     }

@@ -32,7 +32,7 @@ pub enum DiskDamage {
     Empty,
     /// One bit of the data flips.
     FlippedBit,
-    /// The data is that of an earlier life.
+    /// The data is that of an earlier incarnation.
     OldData,
     /// So are the map and the votes.
     OldDirectory,

@@ -39,7 +39,7 @@ pub(super) enum StoryStep {
     Name(usize),
     /// The first node takes the place of the second.
     Move(usize, usize),
-    /// The node begins another life. Like `Kill`, it waits until no replica is being filled.
+    /// The node begins another incarnation. Like `Kill`, it waits until no replica is being filled.
     Restart(usize),
     Kill(usize),
     /// The node gets and sends nothing, until `Heal`.
@@ -181,12 +181,12 @@ impl SmallWorld {
         world
     }
 
-    fn life(&self, node: usize) -> NodeNo {
+    fn incarnation(&self, node: usize) -> NodeNo {
         self.map.last_life_of(NodeId(node as u128)).map_or(NodeNo(0), |member| member.no)
     }
 
     fn start(&mut self, node: usize) {
-        let (me, owned) = (self.life(node), self.shard.0..self.shard.0 + 1);
+        let (me, owned) = (self.incarnation(node), self.shard.0..self.shard.0 + 1);
         let config = StoreConfig { keyspace: keyspace(), owned: owned.clone(), ..StoreConfig::default() };
         let backend = Registry::default().make("memory-sharded", &config.backend()).expect("it is built in");
         // Until the end nobody learns of a death or a cut: safety must not depend on that.
@@ -312,7 +312,7 @@ impl SmallWorld {
         self.with(node, |own, now, _, _| own.log.begin(now, request));
     }
 
-    fn end_life(&mut self, node: usize) {
+    fn end_incarnation(&mut self, node: usize) {
         self.nodes[node] = None;
         self.history.iter_mut().filter(|(operation, _)| operation.client == node).for_each(|known| known.1 = false);
     }
@@ -322,19 +322,19 @@ impl SmallWorld {
         match step {
             StoryStep::Incr(node) => self.request(node, Request::Increment),
             StoryStep::Get(node) => self.request(node, Request::Get),
-            StoryStep::Name(node) => self.step_shard(Transition::First { node: self.life(node) }),
+            StoryStep::Name(node) => self.step_shard(Transition::First { node: self.incarnation(node) }),
             StoryStep::Move(joining, leaving) => {
-                let (joining, leaving) = (Some(self.life(joining)), Some(self.life(leaving)));
+                let (joining, leaving) = (Some(self.incarnation(joining)), Some(self.incarnation(leaving)));
                 self.step_shard(Transition::Begin { joining, leaving });
             }
             StoryStep::Restart(node) if is_complete => {
-                self.end_life(node);
+                self.end_incarnation(node);
                 self.change(MapChange::Admit(candidate(node, self.turns + 2)));
                 self.start(node);
             }
             StoryStep::Kill(node) if is_complete => {
-                self.end_life(node);
-                self.change(MapChange::Lose(self.life(node)));
+                self.end_incarnation(node);
+                self.change(MapChange::Lose(self.incarnation(node)));
             }
             StoryStep::Restart(_) | StoryStep::Kill(_) => {}
             StoryStep::Cut(node) => self.cut = Some(node),

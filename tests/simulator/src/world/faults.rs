@@ -32,10 +32,10 @@ impl World {
         // Nor one that is cut off from some: its moves are aborted, and it may rely on a node that has just died.
         let is_cut = |index: usize| (0..self.nodes.len()).any(|other| !self.network.is_open(index, other));
         let is_away = |no: NodeNo| {
-            let Some(&(index, boot)) = self.lives.get(&no) else { return true };
+            let Some(&(index, boot)) = self.incarnations.get(&no) else { return true };
             let lost = map.member(no).is_none_or(|m| m.standing == Standing::Lost);
             lost || index == node
-                || !self.is_life(index, boot)
+                || !self.is_incarnation(index, boot)
                 // It restarts without handing its copies over, and its release may be on its way.
                 || self.nodes[index].next.is_some_and(|next| next.node == index || keeps_copies || is_cut(index))
                 || self.nodes[index].paused_until > self.time
@@ -54,7 +54,7 @@ impl World {
         })
     }
 
-    /// Whether the part that decides on the map considers a life reachable.
+    /// Whether the part that decides on the map considers an incarnation reachable.
     pub(super) fn is_seen(&self, no: NodeNo) -> bool {
         match self.options.control {
             Control::Authority => self.authority.sees(no),
@@ -84,7 +84,11 @@ impl World {
                 let filling =
                     map.placements.iter().flat_map(|p| p.replicas.iter().filter(|r| r.filling).map(|r| r.node));
                 let moving = map.placements.iter().flat_map(|p| p.joining.into_iter().chain(p.leaving));
-                let movers = filling.chain(moving).filter_map(|no| self.lives.get(&no)).map(|life| life.0).collect();
+                let movers = filling
+                    .chain(moving)
+                    .filter_map(|no| self.incarnations.get(&no))
+                    .map(|incarnation| incarnation.0)
+                    .collect();
                 self.kill_one_of(movers, *pick, *down_ms)
             }
             Kind::KillInStage { stage, pick, down_ms } => self.kill_in_stage(*stage, *pick, *down_ms),

@@ -85,7 +85,7 @@ impl World {
         shard: ShardId,
     ) -> Vec<(Vec<u8>, gridkv_engine::hlc::Version, bool, u64, Vec<u8>)> {
         let now = EPOCH_MS + self.time / MS + EXPIRY_SLACK_MS;
-        let node = &mut self.nodes[self.lives[&no].0];
+        let node = &mut self.nodes[self.incarnations[&no].0];
         let Some(core) = node.core_of(shard.0) else { return Vec::new() };
         let store = &mut node.cores[core].store;
         let first = store.keyspace().first_hash(shard);
@@ -174,7 +174,7 @@ impl World {
         for (shard, placement) in map.placements.iter().enumerate() {
             let shard = ShardId(shard as u16);
             let digest = |no: NodeNo| {
-                let node = &self.nodes[self.lives[&no].0];
+                let node = &self.nodes[self.incarnations[&no].0];
                 node.core_of(shard.0).map(|core| node.cores[core].store.entries().digest(shard))
             };
             let mut digests = placement.replicas.iter().map(|r| digest(r.node));
@@ -189,7 +189,7 @@ impl World {
 
     /// A replica's entries of a shard, as text.
     pub(super) fn held(&mut self, no: NodeNo, shard: ShardId) -> String {
-        let node = &mut self.nodes[self.lives[&no].0];
+        let node = &mut self.nodes[self.incarnations[&no].0];
         let Some(core) = node.core_of(shard.0) else { return format!("{no} is down") };
         let store = &mut node.cores[core].store;
         let floor = version(store.entries().tombstone_floor(shard));

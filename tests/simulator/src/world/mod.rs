@@ -68,7 +68,7 @@ enum What {
     Deliver {
         to: usize,
         boot: u64,
-        life: NodeNo,
+        incarnation: NodeNo,
         from: NodeNo,
         shard: ShardId,
         bytes: Rc<AlignedVec<16>>,
@@ -214,8 +214,8 @@ pub struct World {
     number: u64,
     queue: BinaryHeap<Reverse<Event>>,
     nodes: Vec<Node>,
-    /// The node and the boot of each life.
-    lives: BTreeMap<NodeNo, (usize, u64)>,
+    /// The node and the boot of each incarnation.
+    incarnations: BTreeMap<NodeNo, (usize, u64)>,
     network: Network,
     authority: Authority,
     /// For each node, the number of faults that cut it off from the authority.
@@ -283,7 +283,7 @@ impl World {
             number: 0,
             queue: BinaryHeap::new(),
             nodes,
-            lives: BTreeMap::new(),
+            incarnations: BTreeMap::new(),
             network: Network::new(options),
             authority: Authority::new(map, settings, planted),
             far: BTreeMap::new(),
@@ -353,7 +353,7 @@ impl World {
             node.boot = 0;
             node.start(&self.options, self.options.cores, &map, self.planted);
             node.no = NodeNo(index as u16 + 1);
-            self.lives.insert(node.no, (index, 1));
+            self.incarnations.insert(node.no, (index, 1));
         }
         for observer in 0..self.nodes.len() {
             let sees =
@@ -382,7 +382,7 @@ impl World {
         }
     }
 
-    /// The number of the life that a core of a node uses.
+    /// The number of the incarnation that a core of a node uses.
     fn number(&self, node: usize, core: usize) -> NodeNo {
         match self.options.control {
             Control::Authority => self.nodes[node].no,
@@ -438,11 +438,13 @@ impl World {
 
     fn handle(&mut self, what: What) {
         match what {
-            What::Deliver { to, boot, life, from, shard, bytes } => self.deliver(to, boot, life, from, shard, bytes),
+            What::Deliver { to, boot, incarnation, from, shard, bytes } => {
+                self.deliver(to, boot, incarnation, from, shard, bytes)
+            }
             What::Plane { node, boot, note } => self.on_note(node, boot, note),
             What::Operator => self.operate(),
             What::Wake { node, boot, core } => {
-                if self.is_life(node, boot) && self.awake(node, || What::Wake { node, boot, core }) {
+                if self.is_incarnation(node, boot) && self.awake(node, || What::Wake { node, boot, core }) {
                     let time = self.time;
                     let state = &mut self.nodes[node];
                     if state.cores[core].armed <= time {
@@ -458,7 +460,7 @@ impl World {
                 }
             }
             What::Sweep { node, boot } => {
-                if self.is_life(node, boot) && self.awake(node, || What::Sweep { node, boot }) {
+                if self.is_incarnation(node, boot) && self.awake(node, || What::Sweep { node, boot }) {
                     let wall = self.nodes[node].wall(self.time);
                     for core in &mut self.nodes[node].cores {
                         core.store.sweep(wall, 64);
@@ -470,7 +472,9 @@ impl World {
                 }
             }
             What::Map { node, boot, core, map } => {
-                if self.is_life(node, boot) && self.awake(node, || What::Map { node, boot, core, map: map.clone() }) {
+                if self.is_incarnation(node, boot)
+                    && self.awake(node, || What::Map { node, boot, core, map: map.clone() })
+                {
                     self.on_map(node, core, map);
                 }
             }
@@ -500,7 +504,7 @@ impl World {
             What::Client { client } => self.next_op(client),
             What::Begin { op } => {
                 let (node, boot) = (self.history.ops[op].node, self.nodes[self.history.ops[op].node].boot);
-                if !self.is_life(node, boot) {
+                if !self.is_incarnation(node, boot) {
                     self.end(op, Came::Failed);
                 } else if self.awake(node, || What::Begin { op }) {
                     self.begin_op(op);
@@ -516,7 +520,7 @@ impl World {
         }
     }
 
-    fn is_life(&self, node: usize, boot: u64) -> bool {
+    fn is_incarnation(&self, node: usize, boot: u64) -> bool {
         self.nodes[node].up && self.nodes[node].boot == boot
     }
 
@@ -536,16 +540,24 @@ impl World {
 
     // --- messages ---------------------------------------------------------------------------------------------------
 
-    fn deliver(&mut self, to: usize, boot: u64, life: NodeNo, from: NodeNo, shard: ShardId, bytes: Rc<AlignedVec<16>>) {
-        if !self.is_life(to, boot) {
+    fn deliver(
+        &mut self,
+        to: usize,
+        boot: u64,
+        incarnation: NodeNo,
+        from: NodeNo,
+        shard: ShardId,
+        bytes: Rc<AlignedVec<16>>,
+    ) {
+        if !self.is_incarnation(to, boot) {
             return;
         }
         let again = bytes.clone();
-        if !self.awake(to, || What::Deliver { to, boot, life, from, shard, bytes: again }) {
+        if !self.awake(to, || What::Deliver { to, boot, incarnation, from, shard, bytes: again }) {
             return;
         }
         let Some(core) = self.nodes[to].core_of(shard.0) else { return };
-        if self.has_planes() && self.number(to, core) != life {
+        if self.has_planes() && self.number(to, core) != incarnation {
             return;
         }
         if is_log_message(&bytes) {
@@ -556,7 +568,7 @@ impl World {
             Err(error) => return self.violate(Rule::Invariants, format!("a message that cannot be read: {error}")),
         };
         self.trace.hash(&[2, self.time, to as u64, xxh3_64(&bytes)]);
-        let sender = self.lives.get(&from).map_or(0, |life| life.0);
+        let sender = self.incarnations.get(&from).map_or(0, |incarnation| incarnation.0);
         self.trace.note(self.time, to, Some(shard.0), || format!("<- n{sender} {}", short(&message)));
         let now = self.nodes[to].now(self.time);
         let Core { shards, store, out, .. } = &mut self.nodes[to].cores[core];
@@ -566,7 +578,7 @@ impl World {
 
     fn transmit(&mut self, (from, no): (usize, NodeNo), to: NodeNo, shard: ShardId, bytes: &Rc<AlignedVec<16>>) {
         let Some((index, boot)) = self.process_for(from, to) else { return };
-        if index == from || !self.is_life(index, boot) || self.is_silenced(from, shard) {
+        if index == from || !self.is_incarnation(index, boot) || self.is_silenced(from, shard) {
             return;
         }
         let wall = self.nodes[index].wall(self.time);
@@ -576,7 +588,7 @@ impl World {
             _ => false,
         };
         for at in self.network.arrivals(self.time, from, index, once).into_iter().flatten() {
-            let what = What::Deliver { to: index, boot, life: to, from: no, shard, bytes: bytes.clone() };
+            let what = What::Deliver { to: index, boot, incarnation: to, from: no, shard, bytes: bytes.clone() };
             self.push(at - self.time + self.disk_delay(from), what);
         }
     }
@@ -686,14 +698,14 @@ impl World {
         let is_me = |m: &&gridkv_cluster::map::Member| m.about.id == state.id && m.standing != Standing::Lost;
         let me = map.members.iter().filter(is_me).find(|m| m.about.boot == state.boot).map(|m| m.no);
         let me = me.or_else(|| {
-            let kept = self.planted.has(Bug::SameLife).then(|| map.life_of(state.id).map(|m| m.no));
+            let kept = self.planted.has(Bug::SameIncarnation).then(|| map.life_of(state.id).map(|m| m.no));
             kept.flatten()
         });
         match me {
             Some(no) => {
                 if state.no != no {
                     self.nodes[node].no = no;
-                    self.lives.insert(no, (node, self.nodes[node].boot));
+                    self.incarnations.insert(no, (node, self.nodes[node].boot));
                     self.trace.note(self.time, node, None, || format!("is number {no}"));
                     self.changed(node);
                 }
@@ -806,7 +818,8 @@ impl World {
         self.push(after, What::Think);
     }
 
-    // --- lives ------------------------------------------------------------------------------------------------------
+    // --- incarnations
+    // ------------------------------------------------------------------------------------------------------
 
     fn start(&mut self, node: usize) {
         if self.has_planes() {
@@ -817,8 +830,8 @@ impl World {
         self.nodes[node].start(&self.options, self.options.cores, &map, self.planted);
         let boot = self.nodes[node].boot;
         self.trace.note(self.time, node, None, || format!("starts, life {boot}"));
-        if self.planted.has(Bug::SameLife) && former != NodeNo(0) {
-            // Does not ask for a new number: the node continues as its former life.
+        if self.planted.has(Bug::SameIncarnation) && former != NodeNo(0) {
+            // Does not ask for a new number: the node continues as its former incarnation.
             self.nodes[node].no = NodeNo(0);
             self.send_map(node, &map);
         }
@@ -828,11 +841,11 @@ impl World {
     }
 
     fn admit(&mut self, node: usize, boot: u64) {
-        if !self.is_life(node, boot) || self.nodes[node].no != NodeNo(0) {
+        if !self.is_incarnation(node, boot) || self.nodes[node].no != NodeNo(0) {
             return;
         }
         let known = self.authority.map().life_of(self.nodes[node].id);
-        if self.is_far(node) || self.planted.has(Bug::SameLife) && known.is_some() {
+        if self.is_far(node) || self.planted.has(Bug::SameIncarnation) && known.is_some() {
             return self.push(500 * MS, What::Admit { node, boot });
         }
         let candidate = self.nodes[node].candidate(self.options.cores);
@@ -847,7 +860,7 @@ impl World {
     fn stop(&mut self, node: usize) {
         self.trace.note(self.time, node, None, || "dies".into());
         self.copies_go(&[node]);
-        self.end_log_life(node);
+        self.end_log_incarnation(node);
         let pending = self.nodes[node].stop();
         for waiting in pending.into_values() {
             match waiting {

@@ -60,7 +60,7 @@ pub(super) enum Note {
     Said(SocketAddr, Rc<Vec<u8>>),
     /// A map for a core.
     Adopt(usize, Arc<Map>, NodeNo),
-    /// The reachable lives, for a core.
+    /// The reachable incarnations, for a core.
     Alive(usize, BTreeSet<NodeNo>, bool),
     /// Whether the node's clock is wrong, and by how much it is behind; for a core.
     Quarantined(usize, bool, Millis),
@@ -249,7 +249,7 @@ impl World {
             Note::Adopt(core, map, me) => return self.adopt_as(node, core, &map, me),
             Note::Alive(core, mut alive, isolated) => {
                 let Core { shards, store, out, driver, .. } = &mut self.nodes[node].cores[core];
-                alive.retain(|life| !driver.closed.contains(life));
+                alive.retain(|incarnation| !driver.closed.contains(incarnation));
                 shards.set_isolated(isolated);
                 if shards.view().alive != alive {
                     shards.on_alive(now, store, alive, out);
@@ -319,7 +319,7 @@ impl World {
             let after = self.random.within(1, MS);
             self.note(node, after, Note::Health);
         }
-        out.surveys.iter().for_each(|(round, survey)| self.judge_status(node, *round, survey));
+        out.health_polls.iter().for_each(|(round, health_poll)| self.judge_status(node, *round, health_poll));
         let adopt = out.adopt;
         if let Some((map, me)) = &adopt {
             if *me != NodeNo(0) {
@@ -381,7 +381,7 @@ impl World {
             self.nodes[node].no = me;
             self.trace.note(self.time, node, None, || format!("is number {me}"));
             if me != NodeNo(0) {
-                self.lives.insert(me, (node, boot));
+                self.incarnations.insert(me, (node, boot));
             }
         }
         let Some(map) = fresh else { return };
@@ -507,10 +507,10 @@ impl World {
             self.trace.note(time, node, None, || format!("core {core} adopts {} as {me}", map.epoch));
         }
         if map.lineage.reunions > self.nodes[node].cores[core].shards.view().map.lineage.reunions {
-            // The links of another life with the same number may have closed.
+            // The links of another incarnation with the same number may have closed.
             self.nodes[node].cores[core].driver.closed.clear();
         }
-        self.nodes[node].cores[core].driver.closed.retain(|life| map.member(*life).is_some());
+        self.nodes[node].cores[core].driver.closed.retain(|incarnation| map.member(*incarnation).is_some());
         self.end_solo(node, core, map, me);
         let now = self.nodes[node].now(time);
         let Core { shards, store, out, .. } = &mut self.nodes[node].cores[core];
@@ -556,7 +556,7 @@ impl World {
         planes.filter(|control| control.me() != NodeNo(0) && control.leader() == Some(control.me()))
     }
 
-    /// Whether all leaders consider a life reachable, and have done so for longer than it takes to give one up.
+    /// Whether all leaders consider an incarnation reachable, and have done so for longer than it takes to give one up.
     /// Otherwise it may be given up although it is back.
     pub(super) fn leaders_see(&self, no: NodeNo) -> bool {
         let lately = self.missed.get(&no).is_some_and(|&at| at + GIVEN_UP > self.time);
@@ -689,9 +689,9 @@ impl World {
             return Some("the voters are being changed".into());
         }
         let present: BTreeSet<NodeNo> = map.present().map(|m| m.no).collect();
-        let lives: BTreeSet<NodeNo> = self.nodes.iter().filter(|node| !node.gone).map(|node| node.no).collect();
-        if present != lives {
-            return Some(format!("the map has {present:?}, and there are {lives:?}"));
+        let incarnations: BTreeSet<NodeNo> = self.nodes.iter().filter(|node| !node.gone).map(|node| node.no).collect();
+        if present != incarnations {
+            return Some(format!("the map has {present:?}, and there are {incarnations:?}"));
         }
         let mut leaders = BTreeSet::new();
         for (index, node) in self.nodes.iter().enumerate().filter(|(_, node)| !node.gone) {
@@ -708,7 +708,8 @@ impl World {
             if *control.alive() != present || control.is_isolated() {
                 return Some(format!("node {index} sees {:?} of {present:?}", control.alive()));
             }
-            // Messages lost before the healing may still cause a life to be considered unreachable for a moment.
+            // Messages lost before the healing may still cause an incarnation to be considered unreachable for a
+            // moment.
             if control.members().any(|member| member.state == membership::MemberState::Suspect) {
                 return Some(format!("node {index} suspects somebody"));
             }

@@ -184,7 +184,7 @@ impl Story {
         let placement = self.map().placement(ShardId(shard)).clone();
         let mut held = Vec::new();
         for replica in placement.replicas {
-            let node = &mut self.world.nodes[self.world.lives[&replica.node].0];
+            let node = &mut self.world.nodes[self.world.incarnations[&replica.node].0];
             let core = node.core_of(shard).expect("it runs");
             let store = &mut node.cores[core].store;
             let hash = store.locate(&name);
@@ -317,10 +317,10 @@ fn a_replica_that_missed_deletes_does_not_undo_them() {
         assert_eq!(story.ask(node, key, Asked::Delete), Came::Deleted(true));
     }
     assert!(story.holders(0).contains(&None) && story.holders(0).iter().any(Option::is_some), "it has missed them");
-    let life = story.world.nodes[2].no;
+    let incarnation = story.world.nodes[2].no;
     story.world.network.mend(&links);
     story.until("it is there again", |story| story.is_whole(3));
-    assert_eq!(story.world.nodes[2].no, life, "it was not away for long");
+    assert_eq!(story.world.nodes[2].no, incarnation, "it was not away for long");
     for key in 0..KEYS {
         for node in [2, 0, 1] {
             assert_eq!(story.get(node, key), None, "key {key} at node {node}");
@@ -518,7 +518,7 @@ fn a_node_hands_over_the_only_copies_before_it_stops() {
 /// A killed instance is replaced by one that is killed as soon as it is a member, and so on. Each of them is forgotten.
 #[test]
 fn instances_that_die_young_are_forgotten() {
-    for lives in [0, 1, 100, 1000, 3000] {
+    for incarnations in [0, 1, 100, 1000, 3000] {
         let mut story = Story::new(2);
         story.pass(10_000);
         story.stop(1);
@@ -528,7 +528,7 @@ fn instances_that_die_young_are_forgotten() {
             story.start(node);
             story.until("it is a member", |story| story.map().present().any(|m| m.no == story.world.nodes[node].no));
             if node < 4 {
-                story.pass(lives);
+                story.pass(incarnations);
                 story.stop(node);
                 story.world.nodes[node].gone = true;
             }
@@ -536,7 +536,7 @@ fn instances_that_die_young_are_forgotten() {
         // Two of three copies were lost within seconds. The cluster waits five minutes for one of them to return.
         let end = story.now_ms() + 330_000;
         while !story.is_whole(2) {
-            assert!(story.now_ms() < end, "{lives} ms: {:?}", story.map());
+            assert!(story.now_ms() < end, "{incarnations} ms: {:?}", story.map());
             story.step();
         }
     }
@@ -573,7 +573,7 @@ fn nodes_that_stop_together_hand_over_before_the_first_one_ends() {
         let mut story = Story::new(nodes);
         [1, 2].into_iter().for_each(|node| story.world.ask_to_stop(node, false));
         story.until("one has ended", |story| !story.world.nodes[1].up || !story.world.nodes[2].up);
-        let stays = |no| !matches!(story.world.lives[&no].0, 1 | 2);
+        let stays = |no| !matches!(story.world.incarnations[&no].0, 1 | 2);
         for placement in &story.map().placements {
             let complete = placement.read_set().iter().filter(|r| !r.filling && stays(r.node)).count();
             assert!(complete >= 2, "of {nodes} nodes: {placement:?}");
@@ -668,7 +668,7 @@ fn a_voter_does_not_stop_on_the_word_of_one_that_has_just_died() {
     let shares = |a, b| map.placements.iter().any(|p| p.names(a) && p.names(b));
     let pairs = map.voters.iter().flat_map(|&a| map.voters.iter().map(move |&b| (a, b)));
     let (stops, dies) = pairs.filter(|&(a, b)| a < b).min_by_key(|&(a, b)| shares(a, b)).expect("there are three");
-    let (stops, dies) = (story.world.lives[&stops].0, story.world.lives[&dies].0);
+    let (stops, dies) = (story.world.incarnations[&stops].0, story.world.incarnations[&dies].0);
     story.stop(dies);
     story.pass(1_000);
     story.leave(stops, true);
@@ -846,14 +846,14 @@ fn a_voter_may_fail_while_others_restart() {
         let mut story = Story::of(nodes, Quorums { n: 5, w: 3, r: 3 }, usual_gossip());
         story.pass(10_000);
         let voters = |story: &Story| -> Vec<usize> {
-            let lives = story.map().voters.iter().filter_map(|&seat| story.map().seated(seat));
-            lives.map(|member| story.world.lives[&member.no].0).collect()
+            let incarnations = story.map().voters.iter().filter_map(|&seat| story.map().seated(seat));
+            incarnations.map(|member| story.world.incarnations[&member.no].0).collect()
         };
         for _ in 0..restarting {
             story.leave(voters(&story)[0], true);
         }
         story.stop(voters(&story)[0]);
-        let runs = |no| story.world.nodes[story.world.lives[&no].0].up;
+        let runs = |no| story.world.nodes[story.world.incarnations[&no].0].up;
         assert!(story.map().is_majority(runs), "of {nodes} nodes: {:?}", story.map().voters);
     }
 }
@@ -883,10 +883,10 @@ fn a_node_that_is_cut_off_stops_answering_alone_before_it_is_given_up() {
     let mut story = Story::of(12, Quorums { n: 2, w: 2, r: 1 }, usual_gossip());
     story.pass(20_000);
     turn(&[0]).for_each(|(key, node)| _ = story.set(node, key));
-    let (life, links) = (story.world.nodes[11].no, story.world.links_of(&[11]));
+    let (incarnation, links) = (story.world.nodes[11].no, story.world.links_of(&[11]));
     story.world.network.cut(&links);
     story.pass(planner::LEASE_MS + 1_000);
-    assert!(story.map().present().any(|member| member.no == life));
+    assert!(story.map().present().any(|member| member.no == incarnation));
     for key in 0..KEYS {
         assert_eq!(story.ask(11, key, Asked::Get), Came::Failed, "key {key}");
     }

@@ -198,7 +198,7 @@ impl World {
             let (name, shard) = (key_of(key, is_counter), self.shard_of(key, is_counter));
             let mut found = Vec::new();
             for replica in &map.placement(ShardId(shard)).replicas {
-                let node = &mut self.nodes[self.lives[&replica.node].0];
+                let node = &mut self.nodes[self.incarnations[&replica.node].0];
                 let Some(core) = node.core_of(shard).map(|core| &mut node.cores[core]) else { continue };
                 if core.shards.view().me == replica.node {
                     found.push(core.store.peek(core.store.locate(&name), &name, wall).map(seen));

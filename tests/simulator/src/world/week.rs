@@ -47,8 +47,8 @@ impl World {
     /// The running nodes with a complete copy in a set.
     fn complete(&self, set: &[Replica]) -> Vec<usize> {
         let runs = |no: NodeNo| {
-            let &(node, boot) = self.lives.get(&no)?;
-            (self.is_life(node, boot) && self.nodes[node].no == no).then_some(node)
+            let &(node, boot) = self.incarnations.get(&no)?;
+            (self.is_incarnation(node, boot) && self.nodes[node].no == no).then_some(node)
         };
         set.iter().filter(|replica| !replica.filling).filter_map(|replica| runs(replica.node)).collect()
     }
@@ -57,10 +57,10 @@ impl World {
     pub(super) fn copies_go(&mut self, nodes: &[usize]) {
         let map = self.map().clone();
         for &node in nodes {
-            let life = (node, self.nodes[node].boot);
+            let incarnation = (node, self.nodes[node].boot);
             for (shard, placement) in map.placements.iter().enumerate() {
-                // When the others release a node, it knows already that its life is over.
-                let is_its = |replica: &Replica| self.lives.get(&replica.node) == Some(&life);
+                // When the others release a node, it knows already that its incarnation is over.
+                let is_its = |replica: &Replica| self.incarnations.get(&replica.node) == Some(&incarnation);
                 // A node that leaves a shard counts in the old set, as long as reads ask that one.
                 let sets = [Some(placement.read_set()), placement.joining.map(|_| placement.replicas.clone())];
                 let Some(set) = sets.into_iter().flatten().find(|set| set.iter().any(is_its)) else { continue };
@@ -172,8 +172,10 @@ impl World {
     /// Kills a node that joins or leaves a shard in this stage, unless it is stopping. False if there is none.
     pub(super) fn kill_in_stage(&mut self, stage: Stage, pick: usize, down_ms: u64) -> bool {
         let moving = self.map().placements.iter().filter(|placement| placement.stage == stage);
-        let lives = moving.flat_map(|p| p.joining.into_iter().chain(p.leaving)).filter_map(|no| self.lives.get(&no));
-        let movers = lives.map(|life| life.0).filter(|&node| self.nodes[node].next.is_none()).collect();
+        let incarnations =
+            moving.flat_map(|p| p.joining.into_iter().chain(p.leaving)).filter_map(|no| self.incarnations.get(&no));
+        let movers =
+            incarnations.map(|incarnation| incarnation.0).filter(|&node| self.nodes[node].next.is_none()).collect();
         !self.healed && self.kill_one_of(movers, pick, down_ms)
     }
 
@@ -188,7 +190,9 @@ impl World {
             |bits: usize| up.iter().enumerate().filter(move |(at, _)| bits >> at & 1 == 1).map(|(_, &node)| node);
         let spares_voters = |side: &Vec<usize>| {
             map.is_majority(|no| {
-                self.lives.get(&no).is_some_and(|life| up.contains(&life.0) && !side.contains(&life.0))
+                self.incarnations
+                    .get(&no)
+                    .is_some_and(|incarnation| up.contains(&incarnation.0) && !side.contains(&incarnation.0))
             })
         };
         let sides: Vec<Vec<usize>> =

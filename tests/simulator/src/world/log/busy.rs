@@ -45,7 +45,7 @@ pub(in crate::world) enum BusyEvent {
     Begin,
     /// The thread of a node looks at the work that began then.
     Look { node: usize, boot: u64, began: u64 },
-    /// This life must have no primaries any more.
+    /// This incarnation must have no primaries any more.
     Replaced(NodeNo),
 }
 
@@ -97,7 +97,7 @@ impl World {
     pub(super) fn on_busy_event(&mut self, event: BusyEvent) {
         self.judge_calm();
         match event {
-            BusyEvent::Heartbeat { node, boot } if self.is_life(node, boot) => {
+            BusyEvent::Heartbeat { node, boot } if self.is_incarnation(node, boot) => {
                 if self.nodes[node].paused_until <= self.time {
                     self.send_heartbeat(node, None);
                 }
@@ -105,9 +105,9 @@ impl World {
             }
             BusyEvent::Begin if self.healed => {}
             BusyEvent::Begin => self.next_work(),
-            BusyEvent::Look { node, boot, began } if self.is_life(node, boot) => self.look_at_work(node, began),
+            BusyEvent::Look { node, boot, began } if self.is_incarnation(node, boot) => self.look_at_work(node, began),
             BusyEvent::Look { .. } | BusyEvent::Heartbeat { .. } => {}
-            BusyEvent::Replaced(life) => self.judge_replacement(life),
+            BusyEvent::Replaced(incarnation) => self.judge_replacement(incarnation),
         }
     }
 
@@ -145,15 +145,15 @@ impl World {
 
     /// The work of a node does not end: the node is stuck, or is frozen on the way.
     fn last_work(&mut self, node: usize, left: u64) {
-        let (life, is_frozen) = (self.nodes[node].no, self.random.chance(300));
+        let (incarnation, is_frozen) = (self.nodes[node].no, self.random.chance(300));
         let excused = if is_frozen { self.random.within(0, 3000) } else { LONGEST_WORK_MS } * MS;
         self.end_calm();
         if !is_frozen {
-            let shards = (0..).zip(&self.newest.placements).filter(|(_, placement)| placement.primary == life);
+            let shards = (0..).zip(&self.newest.placements).filter(|(_, placement)| placement.primary == incarnation);
             self.log.busy.stuck = Some((node, self.time + excused, shards.map(|(shard, _)| shard).collect()));
         }
         self.work(node, left, if is_frozen { excused } else { left }, false);
-        self.push_busy(excused + FAILOVER, BusyEvent::Replaced(life));
+        self.push_busy(excused + FAILOVER, BusyEvent::Replaced(incarnation));
     }
 
     fn work(&mut self, node: usize, length: u64, seen: u64, shows_progress: bool) {
@@ -229,7 +229,7 @@ impl World {
             let Some(log) = self.nodes[node].cores[core].shards.log_mut() else { continue };
             let before = log.next_deadline();
             notices.iter().for_each(|notice| log.on_busy(now, notice));
-            unheard.iter().for_each(|&life| log.on_unheard(now, life));
+            unheard.iter().for_each(|&incarnation| log.on_unheard(now, incarnation));
             if log.next_deadline() != before {
                 self.push(1, What::Wake { node, boot, core });
             }
@@ -255,10 +255,12 @@ impl World {
         self.violate(Rule::Served, what);
     }
 
-    fn judge_replacement(&mut self, life: NodeNo) {
-        if let Some(shard) = self.newest.placements.iter().position(|placement| placement.primary == life) {
-            return self
-                .violate(Rule::Served, format!("life {life} stands still, and is the primary of shard {shard}"));
+    fn judge_replacement(&mut self, incarnation: NodeNo) {
+        if let Some(shard) = self.newest.placements.iter().position(|placement| placement.primary == incarnation) {
+            return self.violate(
+                Rule::Served,
+                format!("life {incarnation} stands still, and is the primary of shard {shard}"),
+            );
         }
         let Some((stuck, at, shards)) = self.log.busy.stuck.take() else { return };
         let history = &self.log.history;

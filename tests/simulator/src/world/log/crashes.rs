@@ -97,8 +97,8 @@ impl World {
                 files.sync();
             }
             files.kill();
-            // The map may have admitted this life. Files that do not name it look like yesterday's.
-            if !driver.disk.has_noted_life || !state.is_released && disks.interval_ms.is_some() {
+            // The map may have admitted this incarnation. Files that do not name it look like yesterday's.
+            if !driver.disk.has_noted_incarnation || !state.is_released && disks.interval_ms.is_some() {
                 self.log.flaws.add(node, store.owned(), CopyHarm::Doubted);
             }
         }

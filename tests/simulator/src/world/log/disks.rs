@@ -102,7 +102,7 @@ impl World {
             CoreOutput::Copied(task) => self.release_copies(task),
             CoreOutput::Commit(report) => self.on_commit_report(&report),
             CoreOutput::Reached(shard, last) => self.on_reached(node, shard, last),
-            CoreOutput::Admitted => self.nodes[node].cores[core].driver.disk.has_noted_life = true,
+            CoreOutput::Admitted => self.nodes[node].cores[core].driver.disk.has_noted_incarnation = true,
             CoreOutput::Current(shard) => self.log.flaws.mend(node, shard, self.time),
             CoreOutput::Sync => {}
         }
@@ -142,7 +142,7 @@ impl World {
             !placement.names(view.me) || copy.is_whole && !copy.is_returning && !placement.is_filling(view.me)
         };
         let mut news: Vec<_> = driver.disk.flawed.extract_if(.., is_current).map(CoreOutput::Current).collect();
-        news.extend((!std::mem::replace(&mut driver.disk.has_life, true)).then_some(CoreOutput::Admitted));
+        news.extend((!std::mem::replace(&mut driver.disk.has_incarnation, true)).then_some(CoreOutput::Admitted));
         news.into_iter().for_each(|output| self.emit(node, core, output));
     }
 

@@ -33,7 +33,7 @@ const BALLAST_UNDER_WAY: u64 = 128 << 10;
 /// With less room a replica may be unable to note even that it drops a copy.
 const LEAST_ROOM: u64 = 100 << 10;
 
-/// A limit of a node, which outlasts its lives.
+/// A limit of a node, which outlasts its incarnations.
 #[derive(Clone, Copy, Debug)]
 struct NodeLimit {
     /// What its logs may still take; or its memory.
@@ -45,7 +45,7 @@ struct NodeLimit {
 #[derive(Debug, Default)]
 pub(super) struct FullNodes {
     limits: BTreeMap<usize, NodeLimit>,
-    /// By node and core: its life, the end of its log, and the room that it has told, at the last look.
+    /// By node and core: its incarnation, the end of its log, and the room that it has told, at the last look.
     seen: BTreeMap<(usize, usize), (u64, u64, DiskRoom)>,
     /// When a limit has last begun or got tighter, or a process has begun or ended.
     pub(super) changed_at: u64,

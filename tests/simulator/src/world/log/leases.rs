@@ -155,8 +155,8 @@ impl World {
     fn aim(&mut self, lease: u64) {
         let shards = Vec::from_iter(self.used_shards());
         let shard = ShardId(*self.chooser.pick(&shards));
-        let life = self.chooser.pick(&self.newest.placement(shard).replicas).node;
-        let Some(&(node, _)) = self.lives.get(&life) else { return };
+        let incarnation = self.chooser.pick(&self.newest.placement(shard).replicas).node;
+        let Some(&(node, _)) = self.incarnations.get(&incarnation) else { return };
         // Its last answers come late.
         let after = if self.chooser.chance(250) { lease } else { 0 };
         self.network.slow(node, lease * 3 / 4, self.time + after);
@@ -165,10 +165,12 @@ impl World {
 
     fn ambush(&mut self, node: usize, shard: ShardId, lease_ms: Millis) {
         let (map, r, all) = (self.newest.clone(), &mut self.chooser, 0..self.nodes.len());
-        let (placement, life, ms) = (map.placement(shard), self.nodes[node].no, r.within(lease_ms, 2 * lease_ms + 200));
+        let (placement, incarnation, ms) =
+            (map.placement(shard), self.nodes[node].no, r.within(lease_ms, 2 * lease_ms + 200));
         // Of five copies, the primary may stay with it.
-        let primary = self.lives.get(&placement.primary).filter(|_| placement.replicas.len() > 4 && r.chance(500));
-        let side = [node, primary.map_or(node, |life| life.0)];
+        let primary =
+            self.incarnations.get(&placement.primary).filter(|_| placement.replicas.len() > 4 && r.chance(500));
+        let side = [node, primary.map_or(node, |incarnation| incarnation.0)];
         let others = Vec::from_iter(all.filter(|other| !side.contains(other) && self.nodes[*other].up));
         if others.is_empty() {
             return;
@@ -181,7 +183,7 @@ impl World {
         let (other, closes, restarts) = (self.nodes[*r.pick(&others)].no, r.chance(300), r.chance(300));
         let transition = match placement.names(other) {
             true => Transition::First { node: other },
-            false => Transition::Begin { joining: Some(other), leaving: Some(life) },
+            false => Transition::Begin { joining: Some(other), leaving: Some(incarnation) },
         };
         self.options.faults.push(Fault { at: self.time / MS, kind });
         self.fault(self.options.faults.len() - 1, u32::MAX);
@@ -197,11 +199,11 @@ impl World {
 
     /// The links from a node to a peer close, and are opened again.
     fn blink(&mut self, node: usize, peer: usize) {
-        let (now, life) = (self.nodes[node].now(self.time), self.nodes[peer].no);
+        let (now, incarnation) = (self.nodes[node].now(self.time), self.nodes[peer].no);
         for core in 0..self.nodes[node].cores.len() {
             let Core { shards, store, out, .. } = &mut self.nodes[node].cores[core];
             let alive = shards.view().alive.clone();
-            shards.on_alive(now, store, alive.iter().copied().filter(|&no| no != life).collect(), out);
+            shards.on_alive(now, store, alive.iter().copied().filter(|&no| no != incarnation).collect(), out);
             shards.on_alive(now, store, alive, out);
             self.drain(node, core);
         }

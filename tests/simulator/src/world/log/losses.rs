@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | a clean stop, or any crash under `always` | never | none |
 //! | a torn end | after the patience | none |
-//! | a kill under an interval, or a crash before a life was noted | if a majority, or after the patience | none |
+//! | a kill under an interval, or a crash before an incarnation was noted | if a majority, or after the patience | none |
 //! | a power cut under an interval | the same | the same condition: those of the interval and 0.5 s |
 //! | a bad disk | the same | the same condition: all |
 //! | old data that may show what a later power cut has undone | at once, one time | as for a bad disk |
@@ -132,11 +132,12 @@ impl World {
                 self.log.flaws.allowed.entry(shard).or_default().extend(loss);
                 continue;
             }
-            // A copy that is filling or given up counts in no promotion. Neither does one of a life that has ended
-            // before it heard of its admission.
+            // A copy that is filling or given up counts in no promotion. Neither does one of an incarnation that has
+            // ended before it heard of its admission.
             let harms = |replica: &Replica| {
-                let life = self.lives.get(&replica.node);
-                let mut harms = life.map_or(vec![CopyHarm::Doubted], |life| self.log.flaws.since(life.0, shard, began));
+                let incarnation = self.incarnations.get(&replica.node);
+                let mut harms = incarnation
+                    .map_or(vec![CopyHarm::Doubted], |incarnation| self.log.flaws.since(incarnation.0, shard, began));
                 let is_lost = former.member(replica.node).is_none_or(|member| member.standing == Standing::Lost);
                 harms.extend((replica.filling || is_lost).then_some(CopyHarm::Absent));
                 harms
@@ -189,8 +190,10 @@ impl World {
         }
     }
 
-    fn is_syncing(&self, life: NodeNo, shard: u16) -> bool {
-        let Some(node) = self.lives.get(&life).map(|life| &self.nodes[life.0]) else { return false };
+    fn is_syncing(&self, incarnation: NodeNo, shard: u16) -> bool {
+        let Some(node) = self.incarnations.get(&incarnation).map(|incarnation| &self.nodes[incarnation.0]) else {
+            return false;
+        };
         let log = node.core_of(shard).and_then(|core| node.cores[core].shards.log());
         log.is_some_and(|log| !log.copy(ShardId(shard)).is_whole)
     }

@@ -91,8 +91,8 @@ pub(super) enum LogEvent {
     Turn { node: usize, boot: u64, core: usize },
     /// The next letter reaches a core.
     Letter { node: usize, boot: u64, core: usize },
-    /// A core notices that the links to a life are closed.
-    Closed { node: usize, boot: u64, core: usize, life: NodeNo, life_boot: u64 },
+    /// A core notices that the links to an incarnation are closed.
+    Closed { node: usize, boot: u64, core: usize, incarnation: NodeNo, incarnation_boot: u64 },
     /// The requests of a client reach a node.
     Submit { node: usize, boot: u64, client: usize },
     /// Something happens at the disk of a core.
@@ -188,43 +188,45 @@ impl World {
             LogEvent::Lease(event) => self.on_lease_event(event),
             LogEvent::Task(event) => self.on_task_event(event),
             LogEvent::Turn { node, boot, core } => {
-                if self.is_life(node, boot) && self.awake(node, again) {
+                if self.is_incarnation(node, boot) && self.awake(node, again) {
                     self.nodes[node].cores[core].driver.is_turn_due = true;
                     self.drain(node, core);
                 }
             }
             LogEvent::Letter { node, boot, core } => {
-                if self.is_life(node, boot) && self.awake(node, again) {
+                if self.is_incarnation(node, boot) && self.awake(node, again) {
                     let Core { shards, driver, .. } = &mut self.nodes[node].cores[core];
                     let letter = driver.letters.pop_front().expect("each has an event");
                     shards.on_letter(letter);
                     self.drain(node, core);
                 }
             }
-            LogEvent::Closed { node, boot, core, life, life_boot } => {
-                if self.is_life(node, boot) && self.awake(node, again) {
+            LogEvent::Closed { node, boot, core, incarnation, incarnation_boot } => {
+                if self.is_incarnation(node, boot) && self.awake(node, again) {
                     let (now, has_rewound) = (self.nodes[node].now(self.time), self.has_rewound());
                     let Core { shards, store, out, driver, .. } = &mut self.nodes[node].cores[core];
-                    if has_rewound && shards.view().map.member(life).is_none_or(|m| m.about.boot != life_boot) {
-                        // Its map is of another branch, where that number names another life.
+                    if has_rewound
+                        && shards.view().map.member(incarnation).is_none_or(|m| m.about.boot != incarnation_boot)
+                    {
+                        // Its map is of another branch, where that number names another incarnation.
                         return;
                     }
-                    driver.closed.push(life);
+                    driver.closed.push(incarnation);
                     let mut alive = shards.view().alive.clone();
-                    if alive.remove(&life) {
+                    if alive.remove(&incarnation) {
                         shards.on_alive(now, store, alive, out);
                         self.drain(node, core);
                     }
                 }
             }
-            LogEvent::Submit { node, boot, client } if !self.is_life(node, boot) => self.next_requests(client),
+            LogEvent::Submit { node, boot, client } if !self.is_incarnation(node, boot) => self.next_requests(client),
             LogEvent::Submit { node, client, .. } => {
                 if self.awake(node, again) {
                     self.submit(client, node);
                 }
             }
             LogEvent::Disk { node, boot, core, event } => {
-                if self.is_life(node, boot) {
+                if self.is_incarnation(node, boot) {
                     self.on_disk_event(node, core, event);
                 }
             }
@@ -379,10 +381,10 @@ impl World {
     }
 
     /// A process ends. Its clients hear nothing more, and its links close.
-    pub(super) fn end_log_life(&mut self, node: usize) {
+    pub(super) fn end_log_incarnation(&mut self, node: usize) {
         let Some(options) = &self.options.log else { return };
-        let (life, closes_links) = (self.nodes[node].no, options.closes_links);
-        let life_boot = self.nodes[node].plane.as_ref().map_or(0, |plane| plane.control.about().boot);
+        let (incarnation, closes_links) = (self.nodes[node].no, options.closes_links);
+        let incarnation_boot = self.nodes[node].plane.as_ref().map_or(0, |plane| plane.control.about().boot);
         self.log.full.changed_at = self.time;
         self.abandon_requests(node);
         self.abandon_tasks(node);
@@ -390,7 +392,13 @@ impl World {
         for peer in (0..self.nodes.len()).filter(|&peer| closes_links && peer != node) {
             for core in 0..self.nodes[peer].cores.len() {
                 if let [Some(at), _] = self.network.arrivals(self.time, node, peer, true) {
-                    let closed = LogEvent::Closed { node: peer, boot: self.nodes[peer].boot, core, life, life_boot };
+                    let closed = LogEvent::Closed {
+                        node: peer,
+                        boot: self.nodes[peer].boot,
+                        core,
+                        incarnation,
+                        incarnation_boot,
+                    };
                     self.push(at - self.time + MS, What::Log(closed));
                 }
             }

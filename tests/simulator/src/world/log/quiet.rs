@@ -70,7 +70,7 @@ impl World {
         let shards = self.log_options().shards.clone();
         let shard = ShardId(*self.random.pick(&shards));
         let placement = self.newest.placement(shard);
-        let (term, (node, _)) = (placement.term(), self.lives[&placement.primary]);
+        let (term, (node, _)) = (placement.term(), self.incarnations[&placement.primary]);
         let fault = *self.random.pick(&[QuietFault::Frozen, QuietFault::Mute, QuietFault::SilentLinks]);
         match fault {
             QuietFault::Frozen => {

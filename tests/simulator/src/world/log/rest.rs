@@ -15,12 +15,13 @@ use crate::world::{LAST, MS, PATIENCE, What, World};
 const ALL_BACK: u64 = 15_000 * MS;
 
 /// How far the copies have got since the healing. A narrow window passes some dozen records a second, and there may be
-/// thousands, so such a world has time while they advance. Each record counts once for each life, so that time ends.
+/// thousands, so such a world has time while they advance. Each record counts once for each incarnation, so that time
+/// ends.
 #[derive(Debug, Default)]
 pub(super) struct BacklogProgress {
     /// By shard: the last index of its longest log until [`ALL_BACK`]. Later records do not count.
     ends: BTreeMap<u16, u64>,
-    /// By shard and life: the highest index so far.
+    /// By shard and incarnation: the highest index so far.
     reached: BTreeMap<(u16, NodeNo), u64>,
     /// From the healing to the last advance.
     advanced_after: u64,

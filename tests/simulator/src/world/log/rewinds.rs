@@ -1,4 +1,4 @@
-//! Directories that go back to any earlier moment: of any nodes, also of the same life, whatever the others do.
+//! Directories that go back to any earlier moment: of any nodes, also of the same incarnation, whatever the others do.
 //!
 //! No protocol can keep every answer then, and an epoch may get two maps. From the first rewind on, this must hold:
 //!
@@ -84,12 +84,13 @@ impl World {
         }
     }
 
-    /// The process at the address that a node's map has for a life. Two branches give lives the same numbers.
-    pub(in crate::world) fn process_for(&self, from: usize, life: NodeNo) -> Option<(usize, u64)> {
+    /// The process at the address that a node's map has for an incarnation. Two branches give incarnations the same
+    /// numbers.
+    pub(in crate::world) fn process_for(&self, from: usize, incarnation: NodeNo) -> Option<(usize, u64)> {
         if !self.has_rewound() {
-            return self.lives.get(&life).copied();
+            return self.incarnations.get(&incarnation).copied();
         }
-        let member = self.nodes[from].cores.iter().find_map(|core| core.shards.view().map.member(life))?;
+        let member = self.nodes[from].cores.iter().find_map(|core| core.shards.view().map.member(incarnation))?;
         let node = index_of(member.about.peer)?;
         Some((node, self.nodes[node].boot))
     }

@@ -104,7 +104,7 @@ impl World {
         copies.truncate(placement.replicas.len().div_ceil(2));
         // Then the generation must stay without a cut.
         copies.extend(map.sequencer().filter(|_| self.random.chance(300)));
-        self.pause_lives(&copies, after_us, ms);
+        self.pause_incarnations(&copies, after_us, ms);
     }
 
     /// Returns false if that batch has no shard which one further node can block, without stopping the control plane.
@@ -118,7 +118,7 @@ impl World {
         };
         let Some(other) = copies.find(is_fit).filter(|_| map.sequencer() == Some(lead)) else { return false };
         self.hold_messages_of(node, self.time + ms * MS);
-        self.pause_lives(&[lead, other], 0, ms);
+        self.pause_incarnations(&[lead, other], 0, ms);
         true
     }
 
@@ -135,9 +135,9 @@ impl World {
         self.queue = events.into();
     }
 
-    fn pause_lives(&mut self, lives: &[NodeNo], after_us: u64, ms: Millis) {
-        for no in lives {
-            let Some(node) = self.lives.get(no).map(|life| life.0) else { continue };
+    fn pause_incarnations(&mut self, incarnations: &[NodeNo], after_us: u64, ms: Millis) {
+        for no in incarnations {
+            let Some(node) = self.incarnations.get(no).map(|incarnation| incarnation.0) else { continue };
             self.options.faults.push(Fault { at: self.time / MS, kind: Kind::Pause { node, ms } });
             self.push(after_us, What::Fault { at: self.options.faults.len() - 1, tries: 0 });
         }

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use gridkv_cluster::health::{
-    BEHIND_MS, ClusterFacts, ClusterState, HealthReport, HealthSurvey, HealthVerdict, NetworkFindings, STALLED_MS,
+    BEHIND_MS, ClusterFacts, ClusterState, HealthPoll, HealthReport, HealthVerdict, NetworkFindings, STALLED_MS,
     ShardReach,
 };
 use gridkv_cluster::ids::NodeNo;
@@ -36,17 +36,17 @@ const LAG_US: u64 = (2 * BEHIND_MS + 400) * MS;
 /// Something that no status may call `ok`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum WorldFlaw {
-    /// The life has ended, or is paused until then.
+    /// The incarnation has ended, or is paused until then.
     Away(NodeNo, u64),
     /// No message passes in one direction, and none has since so many cuts were mended.
     Cut(NodeNo, u64),
-    /// The life's disk is full.
+    /// The incarnation's disk is full.
     DiskFull(NodeNo),
-    /// A core of the life is at its memory limit.
+    /// A core of the incarnation is at its memory limit.
     MemoryFull(NodeNo),
-    /// The life's copy of the shard lacks an old record of its primary.
+    /// The incarnation's copy of the shard lacks an old record of its primary.
     Behind(NodeNo, ShardId),
-    /// The life is the shard's primary in that term, and does not serve.
+    /// The incarnation is the shard's primary in that term, and does not serve.
     Unserved(NodeNo, ShardId, u64),
 }
 
@@ -67,7 +67,7 @@ struct StatusQuestion {
 #[derive(Clone, Copy, Debug)]
 struct PrimarySample {
     at: u64,
-    life: NodeNo,
+    incarnation: NodeNo,
     /// The shard epoch that its core had adopted.
     epoch: u64,
     copy: CopyState,
@@ -115,11 +115,11 @@ impl World {
         let Some(control) = state.plane.as_ref().map(|plane| &plane.control) else { return };
         let Some(map) = control.map().cloned() else { return };
         let mut alive = control.alive().clone();
-        alive.retain(|life| !state.cores[0].driver.closed.contains(life));
+        alive.retain(|incarnation| !state.cores[0].driver.closed.contains(incarnation));
         let (is_isolated, is_quarantined) = (control.is_isolated() || control.was_cut_off(), control.clock().0);
         let (me, boot, asked_at, flaws) = (control.me(), state.boot, self.time, self.flaws(node, &map));
         let Some(plane) = &mut self.nodes[node].plane else { return };
-        let (round, network) = (plane.control.survey(&alive), plane.control.network().clone());
+        let (round, network) = (plane.control.health_poll(&alive), plane.control.network().clone());
         let question = StatusQuestion { me, map, alive, is_isolated, is_quarantined, network, asked_at, flaws };
         self.log.status.open.insert((node, boot, round), question);
         self.turn(node);
@@ -131,16 +131,19 @@ impl World {
         let of = |core: &mut Core| core.shards.health(now, &mut core.store, false);
         let report = self.nodes[node].cores.iter_mut().map(of).fold(HealthReport::default(), HealthReport::merged);
         // A node may have had room for a moment.
-        let (life, lacks) = (self.nodes[node].no, lacks_of(&self.nodes[node]));
-        for flaw in [WorldFlaw::DiskFull(life), WorldFlaw::MemoryFull(life)].iter().filter(|it| !lacks.contains(it)) {
+        let (incarnation, lacks) = (self.nodes[node].no, lacks_of(&self.nodes[node]));
+        for flaw in [WorldFlaw::DiskFull(incarnation), WorldFlaw::MemoryFull(incarnation)]
+            .iter()
+            .filter(|it| !lacks.contains(it))
+        {
             self.log.status.open.values_mut().for_each(|question| _ = question.flaws.remove(flaw));
         }
         // And a primary may have served between its promotion and a `Clear`.
-        let serves = |shard: &ShardId| self.log_of(life, *shard).is_some_and(|log| log.copy(*shard).is_serving);
+        let serves = |shard: &ShardId| self.log_of(incarnation, *shard).is_some_and(|log| log.copy(*shard).is_serving);
         let served: Vec<_> =
             self.options.log.iter().flat_map(|log| &log.shards).copied().map(ShardId).filter(serves).collect();
         let is_over = |flaw: &WorldFlaw| match flaw {
-            WorldFlaw::Unserved(of, shard, _) => *of == life && served.contains(shard),
+            WorldFlaw::Unserved(of, shard, _) => *of == incarnation && served.contains(shard),
             _ => false,
         };
         self.log.status.open.values_mut().for_each(|question| question.flaws.retain(|flaw| !is_over(flaw)));
@@ -150,19 +153,19 @@ impl World {
     }
 
     /// Compares the verdict of a node with the world.
-    pub(in crate::world) fn judge_status(&mut self, node: usize, round: u64, survey: &HealthSurvey) {
+    pub(in crate::world) fn judge_status(&mut self, node: usize, round: u64, health_poll: &HealthPoll) {
         let Some(question) = self.log.status.open.remove(&(node, self.nodes[node].boot, round)) else { return };
         let StatusQuestion { me, is_isolated, is_quarantined, .. } = question;
         let reach = ShardReach { map: &question.map, alive: &question.alive };
         let verdict = HealthVerdict::of(
             ClusterFacts { me, reach, is_isolated, is_quarantined, network: &question.network },
-            survey,
+            health_poll,
         );
         self.judge_blame(node, question.asked_at, &verdict);
         let is_ok = matches!(verdict.state, ClusterState::Ok | ClusterState::TooFewNodes);
         let told = || format!("n{node} has the state `{}` with {:?}", verdict.state.name(), verdict.troubles);
         let is_hidden = |flaw: &&WorldFlaw| match **flaw {
-            WorldFlaw::Unserved(primary, shard, _) if survey.reports.contains_key(&primary) => {
+            WorldFlaw::Unserved(primary, shard, _) if health_poll.reports.contains_key(&primary) => {
                 !verdict.conditions[shard.index()].is_blocked()
             }
             WorldFlaw::MemoryFull(_) => is_ok,
@@ -183,24 +186,24 @@ impl World {
         self.running_nodes().into_iter().find_map(of)
     }
 
-    /// The node of a life that runs.
-    fn node_of(&self, life: NodeNo) -> Option<usize> {
-        let &(node, boot) = self.lives.get(&life)?;
-        (self.is_life(node, boot) && self.nodes[node].no == life).then_some(node)
+    /// The node of an incarnation that runs.
+    fn node_of(&self, incarnation: NodeNo) -> Option<usize> {
+        let &(node, boot) = self.incarnations.get(&incarnation)?;
+        (self.is_incarnation(node, boot) && self.nodes[node].no == incarnation).then_some(node)
     }
 
-    /// The logs of the core on which a life that runs has a shard, unless that core works without them.
-    fn log_of(&self, life: NodeNo, shard: ShardId) -> Option<&LogShards> {
-        let node = &self.nodes[self.node_of(life)?];
+    /// The logs of the core on which an incarnation that runs has a shard, unless that core works without them.
+    fn log_of(&self, incarnation: NodeNo, shard: ShardId) -> Option<&LogShards> {
+        let node = &self.nodes[self.node_of(incarnation)?];
         let core = &node.cores[node.core_of(shard.0)?];
-        core.shards.log().filter(|log| log.view().me == life && !core.driver.is_solo)
+        core.shards.log().filter(|log| log.view().me == incarnation && !core.driver.is_solo)
     }
 
     fn sample_of(&self, map: &Map, shard: ShardId) -> Option<PrimarySample> {
-        let life = map.placement(shard).primary;
-        let log = self.log_of(life, shard)?;
-        let placement = Some(log.view().map.placement(shard)).filter(|placement| placement.primary == life)?;
-        Some(PrimarySample { at: self.time, life, epoch: placement.epoch, copy: log.copy(shard) })
+        let incarnation = map.placement(shard).primary;
+        let log = self.log_of(incarnation, shard)?;
+        let placement = Some(log.view().map.placement(shard)).filter(|placement| placement.primary == incarnation)?;
+        Some(PrimarySample { at: self.time, incarnation, epoch: placement.epoch, copy: log.copy(shard) })
     }
 
     fn sample_primaries(&mut self) {
@@ -216,21 +219,24 @@ impl World {
     fn flaws(&self, asked: usize, map: &Map) -> BTreeSet<WorldFlaw> {
         let mut flaws = BTreeSet::new();
         if self.has_rewound() {
-            // Two branches of the map give one number to different lives, so the world cannot tell whom a map means.
+            // Two branches of the map give one number to different incarnations, so the world cannot tell whom a map
+            // means.
             return flaws;
         }
-        for life in map.present().map(|member| member.no) {
-            let Some(node) = self.node_of(life) else {
-                // A new life may be admitted before its node has heard of that.
-                flaws.extend(self.lives.contains_key(&life).then_some(WorldFlaw::Away(life, u64::MAX)));
+        for incarnation in map.present().map(|member| member.no) {
+            let Some(node) = self.node_of(incarnation) else {
+                // A new incarnation may be admitted before its node has heard of that.
+                flaws.extend(
+                    self.incarnations.contains_key(&incarnation).then_some(WorldFlaw::Away(incarnation, u64::MAX)),
+                );
                 continue;
             };
             let (state, network) = (&self.nodes[node], &self.network);
             if state.paused_until > self.time {
-                flaws.insert(WorldFlaw::Away(life, state.paused_until));
+                flaws.insert(WorldFlaw::Away(incarnation, state.paused_until));
             }
             if node != asked && !(network.is_open(asked, node) && network.is_open(node, asked)) {
-                flaws.insert(WorldFlaw::Cut(life, network.stats.mended));
+                flaws.insert(WorldFlaw::Cut(incarnation, network.stats.mended));
             }
             flaws.extend(lacks_of(state));
         }
@@ -242,24 +248,24 @@ impl World {
         let placement = map.placement(shard);
         let Some(now) = self.sample_of(map, shard).filter(|now| now.epoch == placement.epoch) else { return };
         let older_than = |us: u64| {
-            let is_same = |old: &&PrimarySample| (old.life, old.epoch) == (now.life, now.epoch);
+            let is_same = |old: &&PrimarySample| (old.incarnation, old.epoch) == (now.incarnation, now.epoch);
             self.log.status.samples[&shard].iter().filter(is_same).rfind(|old| old.at + us <= self.time)
         };
         if !now.copy.is_serving && older_than((STALLED_MS + 1) * MS).is_some_and(|old| !old.copy.is_serving) {
-            flaws.insert(WorldFlaw::Unserved(now.life, shard, placement.primary_epoch));
+            flaws.insert(WorldFlaw::Unserved(now.incarnation, shard, placement.primary_epoch));
         }
         // A primary that was paused has not seen the time pass.
         let has_run =
-            |old: &&PrimarySample| self.node_of(old.life).is_some_and(|at| self.nodes[at].stood_until < old.at);
+            |old: &&PrimarySample| self.node_of(old.incarnation).is_some_and(|at| self.nodes[at].stood_until < old.at);
         let Some(old) = older_than(LAG_US).filter(|old| old.copy.is_serving).filter(has_run) else { return };
         // A replica with a newer map may have dropped its copy for good reason.
         let lacks = |log: &LogShards| {
             log.view().map.placement(shard).epoch == now.epoch && log.copy(shard).last.index < old.copy.last.index
         };
         let is_complete = |no: &NodeNo| placement.replicas.iter().any(|it| it.node == *no && !it.filling);
-        for life in map.present().map(|member| member.no).filter(is_complete) {
-            if now.copy.is_serving && self.log_of(life, shard).is_some_and(lacks) {
-                flaws.insert(WorldFlaw::Behind(life, shard));
+        for incarnation in map.present().map(|member| member.no).filter(is_complete) {
+            if now.copy.is_serving && self.log_of(incarnation, shard).is_some_and(lacks) {
+                flaws.insert(WorldFlaw::Behind(incarnation, shard));
             }
         }
     }

@@ -22,7 +22,7 @@ use super::{CoreOutput, LogEvent};
 use crate::history::{Rule, Violation};
 use crate::log::layouts::KnownLayouts;
 use crate::log::lists::{LIST_TOKEN, ListCells};
-use crate::log::transactions::{ListWish, ListWork, ListsFound, RequestForm, TaskHost, TaskPost};
+use crate::log::transactions::{ListQuery, ListWork, ListsFound, RequestForm, TaskHost, TaskPost};
 use crate::options::{ListOptions, LogOptions};
 use crate::world::{Core, MS, What, World};
 
@@ -91,7 +91,7 @@ pub(super) struct ListWorld {
     /// The number of the last try of all coordinators.
     tries: u64,
     history: Vec<ListTransaction>,
-    wishes: Vec<ListWish>,
+    queries: Vec<ListQuery>,
     /// For those that were answered at their commits: when all their shards had their shares.
     settled: BTreeMap<usize, u64>,
 }
@@ -121,7 +121,7 @@ impl ListWorld {
             call: time,
             outcome: ListOutcome::Done(time, vec![access]),
         });
-        self.wishes.push(ListWish {
+        self.queries.push(ListQuery {
             id,
             lists,
             strays: false,
@@ -196,7 +196,7 @@ impl World {
         let (node, count, only_reads) = (*r.pick(&awake), *r.pick(&[1, 1, 2, 2, 3]), r.chance(350));
         let follows = follows.filter(|(node, _)| awake.contains(node));
         let (node, mut lists) = (follows.map_or(node, |(node, _)| node), Vec::<(usize, bool)>::new());
-        let earlier = follows.iter().flat_map(|(_, place)| self.log.lists.wishes[*place].lists.iter().rev());
+        let earlier = follows.iter().flat_map(|(_, place)| self.log.lists.queries[*place].lists.iter().rev());
         lists.extend(earlier.take(count).map(|(list, _)| (*list, !only_reads)));
         while lists.len() < count {
             let (list, appends) = (r.below(all) as usize, !only_reads && (lists.is_empty() || r.chance(700)));
@@ -218,12 +218,12 @@ impl World {
             outcome: ListOutcome::Unknown(appends),
         });
         let (watches, is_quick) = (!strays && !only_reads && id.is_multiple_of(3), !id.is_multiple_of(4));
-        let wish =
-            ListWish { id, lists, strays, watches, is_quick, asks_copies: !id.is_multiple_of(3), is_sequenced, lag };
-        self.log.lists.wishes.push(wish.clone());
-        self.trace.note(self.time, node, None, || format!("begins {wish:?}"));
+        let query =
+            ListQuery { id, lists, strays, watches, is_quick, asks_copies: !id.is_multiple_of(3), is_sequenced, lag };
+        self.log.lists.queries.push(query.clone());
+        self.trace.note(self.time, node, None, || format!("begins {query:?}"));
         let (timeout, planted) = (self.options.timeout_ms, self.planted);
-        self.spawn(node, core, Some(place), |host| ListWork::run_to_end(host, wish, timeout, planted));
+        self.spawn(node, core, Some(place), |host| ListWork::run_to_end(host, query, timeout, planted));
     }
 
     /// Returns the number of the task.
@@ -291,34 +291,34 @@ impl World {
     fn judge_copies(&mut self, task: u64) -> bool {
         let Some(Task { node, post, place, .. }) = self.log.lists.tasks.get(&task) else { return true };
         let (node, post) = (*node, post.clone());
-        let Some(mut wish) = post.borrow_mut().copy_wish.take() else { return true };
-        let level = place.map_or(Level::All, |place| self.log.lists.wishes[place].level());
+        let Some(mut query) = post.borrow_mut().copy_query.take() else { return true };
+        let level = place.map_or(Level::All, |place| self.log.lists.queries[place].level());
         (0..self.nodes[node].cores.len()).for_each(|core| self.tell_lease_clock(node, core, false));
-        let may_lag = self.list_options().is_some_and(|it| it.has_lagging_reads) && !self.healed && !wish.has_lagged;
+        let may_lag = self.list_options().is_some_and(|it| it.has_lagging_reads) && !self.healed && !query.has_lagged;
         let (state, keyspace) = (&mut self.nodes[node], self.log.lists.cells.borrow().keyspace);
-        let (now, first) = (state.now(self.time), keyspace.shard(keyspace.locate(&wish.keys[0])));
+        let (now, first) = (state.now(self.time), keyspace.shard(keyspace.locate(&query.keys[0])));
         let core = state.core_of(first.0).expect("it runs");
         let Core { shards, store, .. } = &mut state.cores[core];
         let Some(log) = shards.log_mut() else { return true };
-        let read = wish.read.get_or_insert_with(|| CopyRead::new(log.read_ticket(now, level)));
-        let keys = wish.keys.iter().map(|key| (keyspace.locate(key), &key[..]));
-        let is_leased = log.shows_present((now, store), (level, wish.layout), keys.clone());
+        let read = query.read.get_or_insert_with(|| CopyRead::new(log.read_ticket(now, level)));
+        let keys = query.keys.iter().map(|key| (keyspace.locate(key), &key[..]));
+        let is_leased = log.shows_present((now, store), (level, query.layout), keys.clone());
         self.stats.leased[0] += u64::from(is_leased);
-        match if is_leased { CopyVerdict::Ready } else { log.judge_copies((now, store), read, wish.layout, keys) } {
+        match if is_leased { CopyVerdict::Ready } else { log.judge_copies((now, store), read, query.layout, keys) } {
             // The task is late, and meanwhile its node gets the records of all primaries but one.
-            CopyVerdict::Ready if may_lag && !is_leased && wish.keys.len() > 1 => {
+            CopyVerdict::Ready if may_lag && !is_leased && query.keys.len() > 1 => {
                 let (primary, lag) = (log.view().map.placement(first).primary, self.chooser.within(MS, LONGEST_LAG));
-                if let Some(&(from, _)) = self.lives.get(&primary) {
+                if let Some(&(from, _)) = self.incarnations.get(&primary) {
                     self.network.clog(from, node, self.time + lag + 1);
                 }
-                wish.has_lagged = true;
-                post.borrow_mut().copy_wish = Some(wish);
+                query.has_lagged = true;
+                post.borrow_mut().copy_query = Some(query);
                 self.push(lag, event(TaskEvent::Poll { task, has_paused: false }));
                 return false;
             }
             CopyVerdict::Ready => {
                 let cells = self.log.lists.cells.borrow();
-                post.borrow_mut().copied = Some(wish.keys.iter().map(|key| cells.cell_in(store, key)).collect());
+                post.borrow_mut().copied = Some(query.keys.iter().map(|key| cells.cell_in(store, key)).collect());
                 drop(cells);
                 // A lone copy commits before its sync, so this waits for the disk like any reply.
                 self.emit(node, core, CoreOutput::Copied(task));
@@ -328,7 +328,7 @@ impl World {
             }
             CopyVerdict::Unfit => {}
             CopyVerdict::AwaitsEcho => {
-                post.borrow_mut().copy_wish = Some(wish);
+                post.borrow_mut().copy_query = Some(query);
                 // Records may come between the echo and the next look.
                 let longest = *self.chooser.pick(&[MS, MS, 40 * MS]);
                 let after = self.chooser.within(1, longest);
@@ -399,7 +399,7 @@ impl World {
         }
         if let Poll::Ready(found) = polled {
             self.end_task(number, found);
-        } else if post.borrow().copy_wish.is_some() {
+        } else if post.borrow().copy_query.is_some() {
             self.push(1, event(TaskEvent::Poll { task: number, has_paused: false }));
         } else if let Some(micros) = pause {
             let after = self.chooser.within(micros / 2, micros);
@@ -435,7 +435,7 @@ impl World {
             self.violate(Rule::Liveness, format!("without a fault, transaction {} ends with {found:?}", place + 1));
         }
         self.push_lease_event(1, LeaseEvent::ListAnswer(place));
-        let may_be_wrong = self.stops_clocks() && self.log.lists.wishes[place].level() != Level::All;
+        let may_be_wrong = self.stops_clocks() && self.log.lists.queries[place].level() != Level::All;
         let (cells, outcome) = (self.log.lists.cells.borrow(), &mut self.log.lists.history[place].outcome);
         let access = |&(list, cell, appends): &(usize, _, bool)| {
             let (len, last) = cells.end_of(cell);
@@ -483,22 +483,22 @@ impl World {
     /// Whether a counted loss may have taken a part of the transaction with this place in the history, or what it saw.
     fn is_excused(&self, place: usize) -> bool {
         let (lists, cells) = (&self.log.lists, self.log.lists.cells.borrow());
-        let (wish, transaction) = (&lists.wishes[place], &lists.history[place]);
+        let (query, transaction) = (&lists.queries[place], &lists.history[place]);
         // A script is answered although a shard has yet to get its share.
         let end = match transaction.outcome {
-            ListOutcome::Done(end, _) if !wish.strays => lists.settled.get(&place).copied().unwrap_or(end),
+            ListOutcome::Done(end, _) if !query.strays => lists.settled.get(&place).copied().unwrap_or(end),
             _ => u64::MAX,
         };
         let shard_of = |(list, _): &(usize, bool)| cells.keyspace.shard(cells.keyspace.locate(&cells.keys[*list])).0;
         // A loss may end a generation without a cut, so any batch that was open may lack a part.
         let is_used = |shard: u16| {
-            self.has_moves() || wish.strays || wish.is_sequenced || wish.lists.iter().any(|it| shard_of(it) == shard)
+            self.has_moves() || query.strays || query.is_sequenced || query.lists.iter().any(|it| shard_of(it) == shard)
         };
         // A move takes all earlier appends along. A former primary may serve until it hears of the loss.
         let (began, end) =
             (transaction.call.saturating_sub(FORMER_PRIMARY), if self.has_moves() { u64::MAX } else { end });
         let is_before_count = || lists.last_losses.iter().any(|(shard, at)| is_used(*shard) && began <= *at);
-        let is_open = wish.is_sequenced && !matches!(transaction.outcome, ListOutcome::Done(..));
+        let is_open = query.is_sequenced && !matches!(transaction.outcome, ListOutcome::Done(..));
         match self.options.disks() {
             Some(_) if is_open && self.log.flaws.last_without_cut.is_some_and(|at| began <= at) => true,
             Some(_) => self.log.flaws.may_take_back_in(is_used, began..if is_open { u64::MAX } else { end }),
@@ -540,10 +540,10 @@ impl World {
         let (whole, split): (Vec<_>, Vec<_>) = (0..entries.len()).partition(|list| !is_split(*list));
         let list_of = |list: usize| Some((list as u64, cells.list_of(entries[list].first()?.1)));
         let lists = whole.into_iter().filter_map(list_of).collect();
-        let may_use = |wish: &ListWish, list| wish.strays || wish.lists.iter().any(|(used, _)| used == list);
+        let may_use = |query: &ListQuery, list| query.strays || query.lists.iter().any(|(used, _)| used == list);
         let is_excused = |id: u64| {
             let place = id as usize - 1;
-            self.is_excused(place) || split.iter().any(|list| may_use(&self.log.lists.wishes[place], list))
+            self.is_excused(place) || split.iter().any(|list| may_use(&self.log.lists.queries[place], list))
         };
         let what = check_lists_after_loss(&self.log.lists.history, &lists, is_excused).err()?.to_string();
         Some(Violation { rule: Rule::Serializable, what, at: self.time, key: None })

@@ -136,7 +136,7 @@ impl World {
         }
     }
 
-    /// The lives that a status must name: a slow one, or both ends of a link.
+    /// The incarnations that a status must name: a slow one, or both ends of a link.
     fn culprits(&self) -> BTreeSet<NodeNo> {
         let nodes = match self.trouble() {
             Some((_, NetworkTrouble::Links(links))) => vec![links[0].0, links[0].1],

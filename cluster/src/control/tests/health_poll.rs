@@ -1,4 +1,4 @@
-//! Surveys among three members, of which the first asks.
+//! Health polls among three members, of which the first asks.
 
 use super::*;
 use crate::health::NodeFault;
@@ -19,7 +19,7 @@ fn three() -> World {
 
 fn ask(world: &mut World) {
     let first = world.nodes.get_mut(&peer(1)).unwrap();
-    first.survey(&first.alive().clone());
+    first.health_poll(&first.alive().clone());
 }
 
 /// Lets the drivers give the reports that are wanted, with this fault.
@@ -42,10 +42,11 @@ fn a_report_that_was_begun_before_a_question_does_not_answer_it() {
     }
     assert_eq!(world.wants_health.len(), 3, "a driver gathers one report at a time");
     report(world, None);
-    assert_eq!(world.surveys.len(), 1);
+    assert_eq!(world.health_polls.len(), 1);
     report(world, Some(NodeFault::DiskFull));
-    let faults = |survey: &HealthSurvey| survey.reports.values().map(|report| report.faults.len()).sum::<usize>();
-    assert_eq!(world.surveys.iter().map(faults).collect::<Vec<_>>(), [0, 3]);
+    let faults =
+        |health_poll: &HealthPoll| health_poll.reports.values().map(|report| report.faults.len()).sum::<usize>();
+    assert_eq!(world.health_polls.iter().map(faults).collect::<Vec<_>>(), [0, 3]);
 }
 
 #[test]
@@ -57,6 +58,6 @@ fn a_lost_question_is_repeated_and_a_silent_member_is_named() {
     world.cut.remove(0);
     world.run_until(150, |_| false);
     report(world, None);
-    assert!(world.surveys.is_empty() && world.run_until(SURVEY_MS, |world| !world.surveys.is_empty()));
-    assert_eq!((world.surveys[0].reports.len(), &world.surveys[0].silent), (2, &[NodeNo(3)].into()));
+    assert!(world.health_polls.is_empty() && world.run_until(HEALTH_POLL_MS, |world| !world.health_polls.is_empty()));
+    assert_eq!((world.health_polls[0].reports.len(), &world.health_polls[0].silent), (2, &[NodeNo(3)].into()));
 }

@@ -1,6 +1,6 @@
 //! What a shard or a core lends to work that runs elsewhere: the values of some keys, and the names of others.
 //!
-//! Not here: the work that borrows them (`lent`), and the locks that keep them unchanged meanwhile.
+//! Not here: the work that borrows them (`remote_keys`), and the locks that keep them unchanged meanwhile.
 
 use std::ops::Range;
 
@@ -10,7 +10,7 @@ use gridkv_engine::command::glob::{self, GlobPattern};
 use gridkv_engine::command::scan::{MAX_COUNT, ScanOptions, scan_while};
 use gridkv_engine::database::Database;
 use gridkv_engine::hash::{KeyHash, Keyspace, ShardId};
-use gridkv_engine::store::{LentEntry, Store};
+use gridkv_engine::store::{RemoteEntry, Store};
 use gridkv_net::request::packed::{fields, joined};
 
 /// A step of a scan ends at about so many bytes of keys.
@@ -105,45 +105,46 @@ impl KeyListing {
 
 /// What one shard or core has lent.
 #[derive(Debug, Default)]
-pub(crate) struct KeysOnLoan {
-    pub(crate) entries: Vec<LentEntry>,
+pub(crate) struct RemoteRead {
+    pub(crate) entries: Vec<RemoteEntry>,
     /// Keys without their values.
-    pub(crate) names: Vec<LentEntry>,
+    pub(crate) names: Vec<RemoteEntry>,
     /// One for each listing.
     pub(crate) numbers: Vec<u64>,
 }
 
 /// Why nothing is lent.
 #[derive(Debug)]
-pub(crate) enum LoanRefusal {
+pub(crate) enum RemoteReadRefusal {
     TooLarge,
     /// The error for the client.
     Failed(String),
 }
 
-impl KeysOnLoan {
+impl RemoteRead {
     /// Lends keys of these shards as they are at a time, and further `names` without values. Each entry must be
     /// `allowed`.
     pub(crate) fn of(
         store: &mut Store,
         (shards, now): (Range<u16>, Millis),
         ([keys, mut names], listings): ([Vec<Vec<u8>>; 2], &[KeyListing]),
-        allowed: &mut dyn FnMut(&LentEntry) -> Result<(), LoanRefusal>,
-    ) -> Result<KeysOnLoan, LoanRefusal> {
+        allowed: &mut dyn FnMut(&RemoteEntry) -> Result<(), RemoteReadRefusal>,
+    ) -> Result<RemoteRead, RemoteReadRefusal> {
         let numbers = listings.iter().map(|listing| listing.list(store, shards.clone(), now, &mut names)).collect();
         let mut lend_all = |keys: Vec<Vec<u8>>, needs_values: bool| {
             let lend = |key| {
-                let entry = store.lend(key, needs_values, now).map_err(|it| LoanRefusal::Failed(it.to_string()))?;
+                let entry =
+                    store.lend(key, needs_values, now).map_err(|it| RemoteReadRefusal::Failed(it.to_string()))?;
                 allowed(&entry).map(|()| entry)
             };
-            keys.into_iter().map(lend).collect::<Result<Vec<LentEntry>, LoanRefusal>>()
+            keys.into_iter().map(lend).collect::<Result<Vec<RemoteEntry>, RemoteReadRefusal>>()
         };
-        Ok(KeysOnLoan { entries: lend_all(keys, true)?, names: lend_all(names, false)?, numbers })
+        Ok(RemoteRead { entries: lend_all(keys, true)?, names: lend_all(names, false)?, numbers })
     }
 
     /// The bytes that it does not share with the stores.
     pub(crate) fn copied_bytes(&self) -> usize {
-        self.entries.iter().chain(&self.names).map(LentEntry::copied_bytes).sum()
+        self.entries.iter().chain(&self.names).map(RemoteEntry::copied_bytes).sum()
     }
 
     /// Appends a field with the entries, one with the names, and one with the numbers.
@@ -156,10 +157,10 @@ impl KeysOnLoan {
         to.extend(joined([Vec::from_iter(self.numbers.iter().flat_map(|number| number.to_le_bytes()))]));
     }
 
-    pub(crate) fn read(bytes: &[u8], keyspace: Keyspace) -> Option<KeysOnLoan> {
+    pub(crate) fn read(bytes: &[u8], keyspace: Keyspace) -> Option<RemoteRead> {
         let [entries, names, numbers] = fields(bytes)?[..] else { return None };
-        let read = |bytes| LentEntry::read_all(bytes, keyspace, false);
+        let read = |bytes| RemoteEntry::read_all(bytes, keyspace, false);
         let numbers = numbers.as_chunks().0.iter().copied().map(u64::from_le_bytes).collect();
-        Some(KeysOnLoan { entries: read(entries)?, names: read(names)?, numbers })
+        Some(RemoteRead { entries: read(entries)?, names: read(names)?, numbers })
     }
 }

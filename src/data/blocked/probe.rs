@@ -4,7 +4,7 @@
 //! side by side, in [`LANES`]. Streams get their first attempts that way. A pop must take from the first key that has
 //! something, so it only asks which keys exist, and then tries those in their order.
 //!
-//! With few keys, a survey of this node's own copies is a *hint*. It costs no round trip, and only chooses the key up
+//! With few keys, a probe of this node's own copies is a *hint*. It costs no round trip, and only chooses the key up
 //! to which a first transaction looks.
 
 use std::collections::BTreeMap;
@@ -19,29 +19,29 @@ pub(crate) const LANES: usize = 128;
 /// Up to so many attempts are made in turn.
 const FEW_ATTEMPTS: usize = 16;
 
-/// Whether keys change their shard so often that a survey is faster.
+/// Whether keys change their shard so often that a probe is faster.
 pub(crate) fn is_worth(hashes: &[KeyHash], keyspace: Keyspace) -> bool {
     hashes.chunk_by(|a, b| keyspace.shard(*a) == keyspace.shard(*b)).nth(FEW_ATTEMPTS).is_some()
 }
 
-/// What a survey finds out.
+/// What a probe finds out.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum SurveyAim {
+pub(crate) enum ProbeAim {
     Elements,
     Hint,
     /// Whether all streams have a group. None may deliver before another one is found to lack it.
     Groups,
 }
 
-pub(crate) struct KeySurvey {
-    pub(crate) aim: SurveyAim,
+pub(crate) struct KeyProbe {
+    pub(crate) aim: ProbeAim,
     /// The lanes that have not ended, and the replies that say something, by the numbers of their keys.
     state: Mutex<(usize, BTreeMap<usize, AttemptReply>)>,
 }
 
-impl KeySurvey {
-    pub(crate) fn of(keys: usize, aim: SurveyAim) -> KeySurvey {
-        KeySurvey { aim, state: Mutex::new((keys.min(LANES), BTreeMap::new())) }
+impl KeyProbe {
+    pub(crate) fn of(keys: usize, aim: ProbeAim) -> KeyProbe {
+        KeyProbe { aim, state: Mutex::new((keys.min(LANES), BTreeMap::new())) }
     }
 
     pub(crate) fn note(&self, key: usize, reply: AttemptReply) {

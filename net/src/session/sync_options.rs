@@ -11,14 +11,14 @@ const NO_REPLICAS: &str = "ERR GridKV feeds no replica of Redis or Valkey, and S
     Redis 6 or later; `gridkv-node export --follow` keeps such a server up to date";
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct SyncWish {
+pub struct SyncOptions {
     takes_end_mark: bool,
     is_replica: bool,
     /// Whether the file is to have only the libraries of functions.
     pub skips_keys: bool,
 }
 
-impl SyncWish {
+impl SyncOptions {
     /// Runs `REPLCONF`, without its first word.
     pub(super) fn note(&mut self, options: &[&[u8]]) -> OwnResult {
         let (pairs, []) = options.as_chunks() else { return Err("ERR syntax error".into()) };
@@ -53,9 +53,9 @@ mod tests {
     #[test]
     fn only_a_client_that_wants_a_file_and_no_changes_gets_one() {
         let after = |lines: &[&str]| {
-            let mut wish = SyncWish::default();
-            lines.iter().for_each(|line| _ = wish.note(&Vec::from_iter(line.split(' ').map(str::as_bytes))));
-            wish.allows_file().ok().map(|()| wish.skips_keys)
+            let mut sync_options = SyncOptions::default();
+            lines.iter().for_each(|line| _ = sync_options.note(&Vec::from_iter(line.split(' ').map(str::as_bytes))));
+            sync_options.allows_file().ok().map(|()| sync_options.skips_keys)
         };
         assert_eq!(after(&["capa eof"]), Some(false));
         assert_eq!(after(&["CAPA EOF", "rdb-only 1", "rdb-filter-only functions"]), Some(true));

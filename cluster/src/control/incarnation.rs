@@ -1,7 +1,7 @@
-//! This node's present life: its entry for the map, its cluster, its number, and the newest map that it knows.
+//! This node's present incarnation: its entry for the map, its cluster, its number, and the newest map that it knows.
 //!
-//! Every message names these, so all parts of the control plane send through [`OwnLife`]. Only `joining` and the hub
-//! change it.
+//! Every message names these, so all parts of the control plane send through [`OwnIncarnation`]. Only `joining` and the
+//! hub change it.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -18,30 +18,30 @@ use crate::map::{Candidate, Map, NodeStorage, Standing};
 pub(super) const SILENT_MS: Millis = 10_000;
 
 #[derive(Debug)]
-pub(super) struct OwnLife {
+pub(super) struct OwnIncarnation {
     about: Candidate,
     /// This node's number of shards.
     shards: u16,
     /// 0 while it knows no cluster.
     cluster: u64,
-    /// This life's number; 0 before it is admitted.
+    /// This incarnation's number; 0 before it is admitted.
     me: NodeNo,
     map: Option<Arc<Map>>,
     /// Differs between processes.
     seed: u64,
 }
 
-/// The boot of a life that follows another one in the same process. It is not stored on disk, so the next process may
-/// count from an earlier life. It must not arrive at the same number: others would take it for this life, whose data
-/// it does not have.
+/// The boot of an incarnation that follows another one in the same process. It is not stored on disk, so the next
+/// process may count from an earlier incarnation. It must not arrive at the same number: others would take it for this
+/// incarnation, whose data it does not have.
 fn following(boot: u64, seed: u64) -> u64 {
     boot.saturating_add(2 + (seed & 0xf_ffff))
 }
 
-impl OwnLife {
-    /// A life that is not admitted yet. `map` is the last one that a former life adopted.
-    pub(super) fn new(about: Candidate, shards: u16, cluster: u64, map: Option<Map>, seed: u64) -> OwnLife {
-        OwnLife { about, shards, cluster, me: NodeNo(0), map: map.map(Arc::new), seed }
+impl OwnIncarnation {
+    /// An incarnation that is not admitted yet. `map` is the last one that a former incarnation adopted.
+    pub(super) fn new(about: Candidate, shards: u16, cluster: u64, map: Option<Map>, seed: u64) -> OwnIncarnation {
+        OwnIncarnation { about, shards, cluster, me: NodeNo(0), map: map.map(Arc::new), seed }
     }
 
     pub(super) fn about(&self) -> &Candidate {
@@ -68,7 +68,7 @@ impl OwnLife {
         self.map.as_ref()
     }
 
-    /// The map, if it names this life.
+    /// The map, if it names this incarnation.
     pub(super) fn map_as_member(&self) -> Option<&Arc<Map>> {
         self.map().filter(|_| self.is_member())
     }
@@ -86,7 +86,7 @@ impl OwnLife {
         self.map.as_ref()?.seat_of(self.about.id)
     }
 
-    /// The peer address of a life in the map.
+    /// The peer address of an incarnation in the map.
     pub(super) fn address_of(&self, no: NodeNo) -> Option<SocketAddr> {
         self.map.as_ref()?.member(no).map(|member| member.about.peer)
     }
@@ -96,8 +96,8 @@ impl OwnLife {
         self.map.as_ref().is_some_and(|map| map.members.iter().all(|m| m.no == self.me || m.standing == Standing::Lost))
     }
 
-    /// A number that no other life has: see [`crate::register::Ballot::life`].
-    pub(super) fn ballot_life(&self) -> u64 {
+    /// A number that no other incarnation has: see [`crate::register::Ballot::incarnation`].
+    pub(super) fn ballot_incarnation(&self) -> u64 {
         let mut bytes = [0; 32];
         bytes[..16].copy_from_slice(&self.about.id.0.to_le_bytes());
         bytes[16..24].copy_from_slice(&self.about.boot.to_le_bytes());
@@ -116,7 +116,7 @@ impl OwnLife {
         out.messages.push((to, self.envelope(body)));
     }
 
-    /// Sends a new ticket to the life `boot` at that address.
+    /// Sends a new ticket to the incarnation `boot` at that address.
     pub(super) fn send_ticket(&self, now: Now, to: SocketAddr, boot: u64, out: &mut ControlOutput) {
         let ticket = Ticket { boot: self.about.boot, at: now.mono };
         self.send(to, Body::JoinAgain { boot, ticket }, out);
@@ -139,7 +139,7 @@ impl OwnLife {
         Ok(())
     }
 
-    /// Sets the cluster that this life wants to join or found; 0 for none.
+    /// Sets the cluster that this incarnation wants to join or found; 0 for none.
     pub(super) fn set_cluster(&mut self, cluster: u64) {
         self.cluster = cluster;
     }
@@ -148,7 +148,7 @@ impl OwnLife {
     pub(super) fn outlive(&mut self, map: &Map) -> bool {
         let Candidate { id, boot, peer, .. } = self.about;
         let last = map.last_life_of(id).filter(|last| !self.is_member() && last.about.peer == peer);
-        // Its former life began when the clock was ahead, or this one was given up before the node heard of it.
+        // Its former incarnation began when the clock was ahead, or this one was given up before the node heard of it.
         let last = last.filter(|last| last.about.boot > boot || last.about.boot == boot && last.is_over());
         if let Some(last) = last {
             self.about.boot = following(last.about.boot, self.seed);
@@ -156,19 +156,19 @@ impl OwnLife {
         last.is_some()
     }
 
-    /// This life's number in that map.
+    /// This incarnation's number in that map.
     pub(super) fn number_in(&self, map: &Map) -> Option<NodeNo> {
         map.life_of(self.about.id).filter(|m| m.about.boot == self.about.boot).map(|m| m.no)
     }
 
-    /// Takes a chosen map, and the number that it gives this life. Returns the map before.
+    /// Takes a chosen map, and the number that it gives this incarnation. Returns the map before.
     pub(super) fn on_map(&mut self, map: Arc<Map>) -> Option<Arc<Map>> {
         self.cluster = map.cluster;
         self.me = self.number_in(&map).unwrap_or(NodeNo(0));
         self.map.replace(map)
     }
 
-    /// Gossip says that the cluster has given up this life, before a map does. The cores stop serving.
+    /// Gossip says that the cluster has given up this incarnation, before a map does. The cores stop serving.
     pub(super) fn on_expelled(&mut self, out: &mut ControlOutput) {
         self.me = NodeNo(0);
         if let Some(map) = &self.map {
@@ -176,7 +176,8 @@ impl OwnLife {
         }
     }
 
-    /// Becomes the next life of the same process. Its boot is also above `former`, that of a life which gossip names.
+    /// Becomes the next incarnation of the same process. Its boot is also above `former`, that of an incarnation which
+    /// gossip names.
     pub(super) fn rejoin(&mut self, now: Now, former: u64) {
         self.about.boot = now.wall.max(following(self.about.boot.max(former), self.seed));
         if self.about.storage.lasts() {

@@ -13,7 +13,7 @@ use crate::cluster::requests::{ShareAnswer, ShareKind};
 use crate::coordinate::work::PlacedWork;
 use crate::cores::CoreRc;
 use crate::data::atomic::distant::DistantKeys;
-use crate::data::atomic::lending::{KeyListing, KeysOnLoan};
+use crate::data::atomic::remote_reads::{KeyListing, RemoteRead};
 use crate::data::atomic::{WorkError, WorkHalt};
 use crate::data::share::{READ_DONE, READ_REFUSED, ShareRequest};
 
@@ -44,15 +44,15 @@ pub(super) async fn of_shards(
     (core, placed): (&CoreRc, &PlacedWork),
     (keys, listings): (BTreeMap<ShardId, Vec<&[u8]>>, &[KeyListing]),
     may_stay: impl Fn(&[&[u8]]) -> bool,
-) -> Result<Vec<KeysOnLoan>, WorkHalt> {
+) -> Result<Vec<RemoteRead>, WorkHalt> {
     let (listings, keyspace) = (joined(listings.iter().map(KeyListing::to_bytes)), core.topology.owners.keyspace());
     let request = |(shard, keys): (ShardId, Vec<&[u8]>)| {
         let wanted = &joined([&listings[..]].iter().chain(&keys));
         (shard, if may_stay(&keys) { ShareRequest::LendSmall(wanted) } else { ShareRequest::Lend(wanted) }.to_bytes())
     };
-    let loan = |ShareAnswer { bytes, lent, .. }| lent.or_else(|| KeysOnLoan::read(&bytes[1..], keyspace));
+    let remote_read = |ShareAnswer { bytes, lent, .. }| lent.or_else(|| RemoteRead::read(&bytes[1..], keyspace));
     let answers = read(core, placed, keys.into_iter().map(request).collect()).await?;
-    answers.into_iter().map(|answer| answer.and_then(loan).ok_or(WorkHalt::TooLarge)).collect()
+    answers.into_iter().map(|answer| answer.and_then(remote_read).ok_or(WorkHalt::TooLarge)).collect()
 }
 
 /// Sends the [questions](DistantKeys::questions) of a run. Returns the keys whose values are needed after all.

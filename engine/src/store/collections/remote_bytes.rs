@@ -1,4 +1,4 @@
-//! [`LentEntry`] as bytes, for another node or for a ledger. Whatever is read may come from another node.
+//! [`RemoteEntry`] as bytes, for another node or for a ledger. Whatever is read may come from another node.
 //!
 //! ```text
 //!   entry   a journal change │ varint: its events │ each event: flags, then two names, each behind its length
@@ -9,7 +9,7 @@
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
 
-use super::lent::{LentEntry, LentValue};
+use super::remote::{RemoteEntry, RemoteValue};
 use crate::coding::{push_varint, take_varint};
 use crate::collection::{Collection, CollectionChange, CollectionDraft, CollectionPages, change_head};
 use crate::events::KeyEvent;
@@ -31,18 +31,18 @@ fn kept_name(name: &[u8]) -> Option<&'static str> {
     Some(kept.get(name).copied().unwrap_or_default())
 }
 
-impl LentEntry {
+impl RemoteEntry {
     /// Appends it.
     pub fn write(&self, to: &mut Vec<u8>) {
         let (key, meta) = (&self.key[..], self.meta);
         match &self.value {
-            LentValue::Absent => JournalChange::Remove { key }.write(to),
-            LentValue::String(value) => JournalChange::Put { key, value, meta }.write(to),
-            LentValue::Whole(collection) => {
+            RemoteValue::Absent => JournalChange::Remove { key }.write(to),
+            RemoteValue::String(value) => JournalChange::Put { key, value, meta }.write(to),
+            RemoteValue::Whole(collection) => {
                 let mut pages = CollectionPages::new(collection.clone(), meta);
                 pages.next_page(key, usize::MAX).expect("a stored collection has an element").write(to);
             }
-            LentValue::Edits(kind, base, edits) => {
+            RemoteValue::Edits(kind, base, edits) => {
                 CollectionChange::record(key, &[&change_head(*kind, *base), &edits[..]].concat(), meta).write(to);
             }
         }
@@ -67,11 +67,11 @@ impl LentEntry {
     }
 
     /// Reads all entries of these bytes. Their events are left out unless they are wanted. `None` if any is malformed.
-    pub fn read_all(mut bytes: &[u8], keyspace: Keyspace, wants_events: bool) -> Option<Vec<LentEntry>> {
+    pub fn read_all(mut bytes: &[u8], keyspace: Keyspace, wants_events: bool) -> Option<Vec<RemoteEntry>> {
         let mut entries = Vec::new();
         while !bytes.is_empty() {
             let mut changes = Changes::new(bytes);
-            let mut entry = LentEntry::of_change(changes.next()?.ok()?, keyspace)?;
+            let mut entry = RemoteEntry::of_change(changes.next()?.ok()?, keyspace)?;
             bytes = changes.rest();
             for _ in 0..take_varint(&mut bytes)? {
                 let flags = *bytes.split_off_first()?;
@@ -96,22 +96,22 @@ impl LentEntry {
         Some(entries)
     }
 
-    fn of_change(change: JournalChange<'_>, keyspace: Keyspace) -> Option<LentEntry> {
+    fn of_change(change: JournalChange<'_>, keyspace: Keyspace) -> Option<RemoteEntry> {
         let (key, value, meta) = match (change, CollectionChange::of(&change)) {
             (_, Some(CollectionChange { key, kind, base: Version::ZERO, meta, edits })) => {
                 let mut draft = CollectionDraft::new(Collection::new(kind, keyspace.seed));
                 draft.apply(edits).ok().filter(|()| !draft.view().is_empty())?;
-                (key, LentValue::Whole(draft.into_collection()), meta)
+                (key, RemoteValue::Whole(draft.into_collection()), meta)
             }
             (_, Some(CollectionChange { key, kind, base, meta, edits })) => {
-                (key, LentValue::Edits(kind, base, edits.to_vec()), meta)
+                (key, RemoteValue::Edits(kind, base, edits.to_vec()), meta)
             }
-            (JournalChange::Put { key, value, meta }, _) => (key, LentValue::String(value.to_vec()), meta),
-            (JournalChange::Remove { key }, _) => (key, LentValue::Absent, Meta::default()),
+            (JournalChange::Put { key, value, meta }, _) => (key, RemoteValue::String(value.to_vec()), meta),
+            (JournalChange::Remove { key }, _) => (key, RemoteValue::Absent, Meta::default()),
             _ => return None,
         };
         let is_sound = !meta.tombstone && !crate::ledger::is_ledger(key);
-        is_sound.then(|| LentEntry::new(key.to_vec(), value, meta))
+        is_sound.then(|| RemoteEntry::new(key.to_vec(), value, meta))
     }
 }
 
@@ -128,14 +128,14 @@ mod tests {
         store.write_collection(key, CollectionKind::Set, Growth::NONE, 1).unwrap().put(Element::plain(member));
     }
 
-    fn sent(entries: &[LentEntry], keyspace: Keyspace) -> Vec<LentEntry> {
+    fn sent(entries: &[RemoteEntry], keyspace: Keyspace) -> Vec<RemoteEntry> {
         let mut bytes = Vec::new();
         entries.iter().for_each(|entry| entry.write(&mut bytes));
-        LentEntry::read_all(&bytes, keyspace, true).unwrap()
+        RemoteEntry::read_all(&bytes, keyspace, true).unwrap()
     }
 
     /// The changes of some work on the keys of an owner, after both ways as bytes.
-    fn changes_for(owner: &mut Store) -> Vec<LentEntry> {
+    fn changes_for(owner: &mut Store) -> Vec<RemoteEntry> {
         owner.set(owner.locate(b"gone"), b"gone", b"old", 0, 1).unwrap();
         add(owner, b"edited", b"a");
         let lent = ["gone", "edited", "new", "string"].map(|key| owner.lend(key.into(), true, 1).unwrap());
@@ -176,7 +176,9 @@ mod tests {
                 }
                 add(scratch, b"set", b"b");
             });
-            let [LentEntry { value: LentValue::Edits(_, _, edits), .. }] = &changed[..] else { panic!("{changed:?}") };
+            let [RemoteEntry { value: RemoteValue::Edits(_, _, edits), .. }] = &changed[..] else {
+                panic!("{changed:?}")
+            };
             edits.clone()
         });
         assert_eq!(behind, alone);
@@ -198,7 +200,7 @@ mod tests {
             let (mut owner, mut bytes) = (plain(), Vec::new());
             changes_for(&mut owner).iter().for_each(|entry| entry.write(&mut bytes));
             *at.get_mut(&mut bytes) = byte;
-            for entry in LentEntry::read_all(&bytes, owner.keyspace(), true).into_iter().flatten() {
+            for entry in RemoteEntry::read_all(&bytes, owner.keyspace(), true).into_iter().flatten() {
                 let _ = owner.take_over(entry, 1);
             }
             owner.invariants();

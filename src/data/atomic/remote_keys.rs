@@ -2,7 +2,7 @@
 //!
 //! A run that uses another key is *doomed*. It goes on with that key absent, to find further names, and then counts
 //! for nothing. So the number of runs is the depth of names that follow from other keys, not the number of keys.
-//! On a node that is alone a [`KeyLender`] may fetch such a key in the middle of the run instead.
+//! On a node that is alone a [`RemoteReader`] may fetch such a key in the middle of the run instead.
 //!
 //! Not here: locking and fetching the keys, and what becomes of the changes (`coordinate/spanning/`).
 
@@ -17,13 +17,13 @@ use gridkv_engine::command::{PatternKey, PatternValueSink, Property, Spec};
 use gridkv_engine::database::{Database, DatabaseSet};
 use gridkv_engine::hash::{KeyHash, Keyspace};
 use gridkv_engine::hlc::Version;
-use gridkv_engine::store::{KeyCount, KeyLoan, LentEntry, Store};
+use gridkv_engine::store::{KeyCount, RemoteEntry, ScratchKeys, Store};
 use gridkv_net::request::packed::Transaction;
 use gridkv_net::resp::Protocol;
 
 use super::distant::DistantKeys;
-use super::lending::{KeyListing, KeysOnLoan, ListingExtent};
 use super::questions::NodeAnswer;
+use super::remote_reads::{KeyListing, ListingExtent, RemoteRead};
 use super::{AtomicWork, KeySpan, WorkHalt, WorkReach, WorkResult, WorkTools};
 use crate::data::CoreState;
 use crate::data::locks::LockPlace;
@@ -51,14 +51,14 @@ pub(crate) fn is_blind(spec: &Spec, args: &[&[u8]]) -> bool {
 }
 
 /// Locks and lends an inner key at once, if it can. It gets this core's own keys and locks.
-pub(crate) type KeyLender<'a> = dyn FnMut(LockPlace<'_>, &[u8]) -> Option<LentEntry> + 'a;
+pub(crate) type RemoteReader<'a> = dyn FnMut(LockPlace<'_>, &[u8]) -> Option<RemoteEntry> + 'a;
 
 /// The keys that work has, and what its last run has missed.
 #[derive(Debug, Default)]
-pub(crate) struct LentKeys {
-    entries: BTreeMap<Vec<u8>, LentEntry>,
+pub(crate) struct RemoteKeys {
+    entries: BTreeMap<Vec<u8>, RemoteEntry>,
     /// Keys whose names and expiries are known, but not their values.
-    named: BTreeMap<Vec<u8>, LentEntry>,
+    named: BTreeMap<Vec<u8>, RemoteEntry>,
     /// Those of them that are locked, for [blind](is_blind) commands.
     pub(crate) bare: BTreeSet<Vec<u8>>,
     /// Those that are locked, and stay with their owners.
@@ -95,10 +95,10 @@ pub(crate) struct LentKeys {
     used: Vec<(usize, KeyHash)>,
 }
 
-/// A scratch store with lent keys, before their run.
-pub(crate) struct LentStore {
+/// A scratch store with remote keys, before their run.
+pub(crate) struct RemoteKeysStore {
     store: Box<Store>,
-    loan: KeyLoan,
+    remote_read: ScratchKeys,
     now: Millis,
     /// Whether the last slice has left work. Until that is done, a pass through all keys would tell nothing new.
     is_computing: bool,
@@ -115,7 +115,7 @@ pub(crate) fn is_prepared(store: &mut Store, work: &AtomicWork, now: Millis) -> 
     is_prepared
 }
 
-impl LentStore {
+impl RemoteKeysStore {
     /// Computes a long command for a slice, as its owner would. Returns whether it can run.
     pub(crate) fn prepare(&mut self, work: &AtomicWork) -> bool {
         if !self.is_computing && is_prepared(&mut self.store, work, self.now) {
@@ -129,29 +129,29 @@ impl LentStore {
             }
         }
         self.store.take_unblocked();
-        self.loan.keep_notes();
+        self.remote_read.keep_notes();
         false
     }
 }
 
-impl LentKeys {
-    pub(crate) fn new(seed: u64, is_alone: bool, lends_steps: bool) -> LentKeys {
-        LentKeys { seed, is_alone, lends_steps, ..LentKeys::default() }
+impl RemoteKeys {
+    pub(crate) fn new(seed: u64, is_alone: bool, lends_steps: bool) -> RemoteKeys {
+        RemoteKeys { seed, is_alone, lends_steps, ..RemoteKeys::default() }
     }
 
     /// Adds what all shards or cores have lent for some keys and these listings.
-    pub(crate) fn add(&mut self, loans: Vec<KeysOnLoan>, listings: &[KeyListing]) {
+    pub(crate) fn add(&mut self, remote_reads: Vec<RemoteRead>, listings: &[KeyListing]) {
         for (nth, listing) in listings.iter().enumerate() {
-            let numbers = loans.iter().filter_map(|loan| loan.numbers.get(nth).copied());
+            let numbers = remote_reads.iter().filter_map(|remote_read| remote_read.numbers.get(nth).copied());
             self.listed.push((listing.clone(), numbers.fold(0, u64::saturating_add)));
         }
-        for KeysOnLoan { entries, names, .. } in loans {
+        for RemoteRead { entries, names, .. } in remote_reads {
             self.named.extend(names.into_iter().map(|entry| (entry.key.clone(), entry)));
             self.add_entries(entries.into_iter());
         }
     }
 
-    pub(crate) fn add_entries(&mut self, entries: impl Iterator<Item = LentEntry>) {
+    pub(crate) fn add_entries(&mut self, entries: impl Iterator<Item = RemoteEntry>) {
         self.entries.extend(entries.map(|entry| (entry.key.clone(), entry)));
     }
 
@@ -167,7 +167,7 @@ impl LentKeys {
 
     /// The version of a distant key when it was lent.
     pub(super) fn version_of_distant(&self, key: &[u8]) -> Option<Version> {
-        self.named.get(key).filter(|_| self.distant.has(key)).map(LentEntry::version)
+        self.named.get(key).filter(|_| self.distant.has(key)).map(RemoteEntry::version)
     }
 
     pub(crate) fn seed(&self) -> u64 {
@@ -217,27 +217,27 @@ impl LentKeys {
     }
 
     /// Puts the keys into a scratch store, for a run at this time.
-    pub(crate) fn in_store(&self, state: &mut CoreState, now: Millis) -> LentStore {
+    pub(crate) fn in_store(&self, state: &mut CoreState, now: Millis) -> RemoteKeysStore {
         self.in_store_for(&state.tools, &mut state.store, now)
     }
 
     /// The same with the parts of a core.
-    pub(crate) fn in_store_for(&self, tools: &WorkTools, own: &mut Store, now: Millis) -> LentStore {
+    pub(crate) fn in_store_for(&self, tools: &WorkTools, own: &mut Store, now: Millis) -> RemoteKeysStore {
         let mut store = tools.scratch.take_for(own);
         store.budget_mut().seed_draws(self.seed);
         let only_named = self.named.values().filter(|entry| !self.entries.contains_key(&entry.key));
-        let loan = store.begin_loan(self.entries.values().chain(only_named).cloned(), now);
-        LentStore { store, loan, now, is_computing: false }
+        let remote_read = store.begin_loan(self.entries.values().chain(only_named).cloned(), now);
+        RemoteKeysStore { store, remote_read, now, is_computing: false }
     }
 
     /// Runs works in their order, until one halts, defers commands or needs preparing, or they have used their time.
-    /// Returns their results, and the changed keys. Neither counts if the run [is doomed](LentKeys::is_doomed).
+    /// Returns their results, and the changed keys. Neither counts if the run [is doomed](RemoteKeys::is_doomed).
     pub(crate) fn run<'a>(
         &mut self,
-        (state, store): (&mut CoreState, LentStore),
+        (state, store): (&mut CoreState, RemoteKeysStore),
         works: impl Iterator<Item = (&'a AtomicWork, Vec<Arc<NodeAnswer>>)>,
-        lender: &mut KeyLender<'_>,
-    ) -> (Vec<Result<WorkResult, WorkHalt>>, Vec<LentEntry>) {
+        lender: &mut RemoteReader<'_>,
+    ) -> (Vec<Result<WorkResult, WorkHalt>>, Vec<RemoteEntry>) {
         let (works, now) = (works.take(self.most_works.unwrap_or(usize::MAX)), store.now);
         let (budget, began, mut results) = (state.mesh.budget().clone(), Instant::now(), Vec::new());
         let CoreState {
@@ -275,17 +275,17 @@ impl LentKeys {
     /// Lets `work` use the scratch store for one run. Returns the changed keys, and the hits and misses.
     pub(crate) fn with_run(
         &mut self,
-        (tools, LentStore { mut store, mut loan, now, .. }): (&WorkTools, LentStore),
-        lend: &mut dyn FnMut(&[u8]) -> Option<LentEntry>,
-        work: impl FnOnce(&mut Store, &mut LentRun<'_>),
-    ) -> (Vec<LentEntry>, (u64, u64)) {
+        (tools, RemoteKeysStore { mut store, mut remote_read, now, .. }): (&WorkTools, RemoteKeysStore),
+        lend: &mut dyn FnMut(&[u8]) -> Option<RemoteEntry>,
+        work: impl FnOnce(&mut Store, &mut RemoteKeysRun<'_>),
+    ) -> (Vec<RemoteEntry>, (u64, u64)) {
         (self.missing, self.unlisted, self.flushed, self.may_finish, self.lists) = Default::default();
         self.used.clear();
         self.distant.begin_run();
         let (counts, (nth, doomed_uses, scripts, has_scanned, has_drawn)) = (store.all_counts(), Default::default());
-        let run = &mut LentRun {
+        let run = &mut RemoteKeysRun {
             keys: self,
-            loan: &mut loan,
+            remote_read: &mut remote_read,
             lend,
             counts,
             work: nth,
@@ -295,17 +295,17 @@ impl LentKeys {
             has_drawn,
         };
         work(&mut store, run);
-        let mut changed = store.end_loan(loan, now);
+        let mut changed = store.end_loan(remote_read, now);
         self.distant.end_run(&mut changed);
         (changed, tools.scratch.keep(store))
     }
 }
 
-/// One run on lent keys.
-pub(crate) struct LentRun<'a> {
-    keys: &'a mut LentKeys,
-    loan: &'a mut KeyLoan,
-    lend: &'a mut dyn FnMut(&[u8]) -> Option<LentEntry>,
+/// One run on remote keys.
+pub(crate) struct RemoteKeysRun<'a> {
+    keys: &'a mut RemoteKeys,
+    remote_read: &'a mut ScratchKeys,
+    lend: &'a mut dyn FnMut(&[u8]) -> Option<RemoteEntry>,
     /// For each database, how many of its owners' keys the scratch store has got.
     counts: Vec<KeyCount>,
     /// The number of the work that runs.
@@ -316,21 +316,21 @@ pub(crate) struct LentRun<'a> {
     pub(super) has_drawn: bool,
 }
 
-impl Deref for LentRun<'_> {
-    type Target = LentKeys;
+impl Deref for RemoteKeysRun<'_> {
+    type Target = RemoteKeys;
 
-    fn deref(&self) -> &LentKeys {
+    fn deref(&self) -> &RemoteKeys {
         self.keys
     }
 }
 
-impl DerefMut for LentRun<'_> {
-    fn deref_mut(&mut self) -> &mut LentKeys {
+impl DerefMut for RemoteKeysRun<'_> {
+    fn deref_mut(&mut self) -> &mut RemoteKeys {
         self.keys
     }
 }
 
-impl LentRun<'_> {
+impl RemoteKeysRun<'_> {
     fn has_flushed(&self, database: Database) -> bool {
         self.flushed.has(database)
     }
@@ -349,7 +349,7 @@ impl LentRun<'_> {
                     self.counts.resize(self.counts.len().max(database.index() + 1), KeyCount::default());
                     self.counts[database.index()].keys +=
                         u64::from(entry.is_present() && !self.named.contains_key(key));
-                    scratch.add_to_loan(self.loan, entry.clone());
+                    scratch.add_to_loan(self.remote_read, entry.clone());
                     self.entries.insert(key.to_vec(), entry);
                 }
                 None => _ = self.missing.insert(key.to_vec()),
@@ -406,7 +406,7 @@ impl LentRun<'_> {
         if self.is_time_fixed { own } else { own.max(crate::clock::unix_us()) }
     }
 
-    /// A [`gridkv_engine::command::PatternReader`] that knows the values of the lent keys.
+    /// A [`gridkv_engine::command::PatternReader`] that knows the values of the remote keys.
     fn read_patterns(
         &mut self,
         store: &mut Store,
@@ -423,7 +423,7 @@ impl LentRun<'_> {
 }
 
 impl WorkReach<'_, '_> {
-    /// Runs a `SORT` with patterns on lent keys.
+    /// Runs a `SORT` with patterns on remote keys.
     ///
     /// It gets a scratch store of its own with the keys that it names, so that its patterns can read this one.
     pub(super) fn sort_on_lent(

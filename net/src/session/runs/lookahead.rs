@@ -26,7 +26,7 @@ pub(in crate::session) enum InputSpan {
 
 /// What a command means for those around it.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum SurveyedCommand {
+enum CommandReach {
     AtHand,
     Elsewhere,
     NotPlain,
@@ -45,7 +45,7 @@ impl Session {
         if self.runs.goes_alone || !self.login.is_authenticated || self.only_listens() || !has_runs(back) {
             return InputSpan::Alone;
         }
-        match self.survey(input, spans, back) {
+        match self.lookahead(input, spans, back) {
             Some(0) => return InputSpan::Alone,
             Some(len) => return InputSpan::InPlace(len),
             None => {}
@@ -67,7 +67,7 @@ impl Session {
     }
 
     /// The bytes of the first plain commands; `None` if they need a run.
-    fn survey(
+    fn lookahead(
         &mut self,
         input: &[u8],
         spans: &mut Vec<ArgumentSpan>,
@@ -80,61 +80,61 @@ impl Session {
             let (rest, wire) = (&input[at..], back.limits().wire);
             let (len, command) = match decoder.short(rest, &wire) {
                 Some(Short { key, value, consumed }) => {
-                    (consumed, self.survey_key(key.of(rest), value.is_some(), back))
+                    (consumed, self.reach_of_key(key.of(rest), value.is_some(), back))
                 }
                 None => match decoder.parse(rest, &wire, spans) {
-                    Ok(ParsedInput::Command { consumed }) => (consumed, self.survey_command(spans, rest, back)),
+                    Ok(ParsedInput::Command { consumed }) => (consumed, self.reach_of_command(spans, rest, back)),
                     Ok(ParsedInput::Line { consumed }) if command::lookup(spans[0].of(decoder.line())).is_some() => {
-                        (consumed, self.survey_command(spans, decoder.line(), back))
+                        (consumed, self.reach_of_command(spans, decoder.line(), back))
                     }
-                    Ok(ParsedInput::Nothing { consumed }) => (consumed, SurveyedCommand::AtHand),
+                    Ok(ParsedInput::Nothing { consumed }) => (consumed, CommandReach::AtHand),
                     _ => break,
                 },
             };
             match command {
                 _ if len > RUN_BYTES => break,
-                SurveyedCommand::AtHand => at += len,
-                SurveyedCommand::Elsewhere => return None,
-                SurveyedCommand::NotPlain => break,
+                CommandReach::AtHand => at += len,
+                CommandReach::Elsewhere => return None,
+                CommandReach::NotPlain => break,
             }
         }
         Some(at)
     }
 
-    fn survey_command(
+    fn reach_of_command(
         &self,
         spans: &[ArgumentSpan],
         bytes: &[u8],
         back: &mut (impl CoreFacts + OwnData + SequencedRuns + ReplyMemory),
-    ) -> SurveyedCommand {
+    ) -> CommandReach {
         if spans.len() > MOST_ARGUMENTS {
-            return SurveyedCommand::NotPlain;
+            return CommandReach::NotPlain;
         }
         let mut args = back.kept_tables().lend(spans.len());
         args.extend(spans.iter().map(|span| span.of(bytes)));
         // It gets its error at once.
-        let Ok(spec) = command::resolve(&args) else { return SurveyedCommand::AtHand };
+        let Ok(spec) = command::resolve(&args) else { return CommandReach::AtHand };
         match spec.route {
-            Route::Session if stays_in_run(spec) => SurveyedCommand::AtHand,
+            Route::Session if stays_in_run(spec) => CommandReach::AtHand,
             Route::Key | Route::Shard | Route::Split(_) if !(spec.awaits_keys() && blocking::may_wait(spec, &args)) => {
                 let writes = spec.flags.contains(Flags::WRITE);
-                let mut keys = spec.keys(&args).map(|at| self.survey_key(args[at], writes, back));
-                keys.find(|key| *key != SurveyedCommand::AtHand).unwrap_or(SurveyedCommand::AtHand)
+                let mut keys = spec.keys(&args).map(|at| self.reach_of_key(args[at], writes, back));
+                keys.find(|key| *key != CommandReach::AtHand).unwrap_or(CommandReach::AtHand)
             }
-            _ => SurveyedCommand::NotPlain,
+            _ => CommandReach::NotPlain,
         }
     }
 
     #[inline]
-    fn survey_key(
+    fn reach_of_key(
         &self,
         key: &[u8],
         writes: bool,
         back: &mut (impl CoreFacts + OwnData + SequencedRuns),
-    ) -> SurveyedCommand {
+    ) -> CommandReach {
         let key = back.rules().inner(self.client.database, key);
         let hash = back.placement().keyspace().locate(&key);
-        if is_at_hand((hash, &key), writes, back) { SurveyedCommand::AtHand } else { SurveyedCommand::Elsewhere }
+        if is_at_hand((hash, &key), writes, back) { CommandReach::AtHand } else { CommandReach::Elsewhere }
     }
 
     /// Answers an input of GETs from this core's keys and its copies of hot ones, if all can be. Returns its bytes.

@@ -1,4 +1,4 @@
-//! Carries out the [survey](crate::data::blocked::survey) of a call's keys, and begins its first pass with the result.
+//! Carries out the [probe](crate::data::blocked::probe) of a call's keys, and begins its first pass with the result.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,35 +8,35 @@ use gridkv_net::errors::ErrorCode;
 
 use super::BlockedStep;
 use crate::data::blocked::call::BlockedCall;
+use crate::data::blocked::probe::{KeyProbe, LANES, ProbeAim};
 use crate::data::blocked::reply::AttemptReply;
-use crate::data::blocked::survey::{KeySurvey, LANES, SurveyAim};
 use crate::data::blocked::{AttemptPurpose, BlockedWork, FirstPass};
 
 impl BlockedStep<'_> {
-    pub(super) fn begin_survey(&mut self, call: &Arc<BlockedCall>, aim: SurveyAim) {
-        let survey = Arc::new(KeySurvey::of(call.hashes.len(), aim));
-        (0..call.hashes.len().min(LANES)).for_each(|key| self.go_to(call.clone(), survey.clone(), key));
+    pub(super) fn begin_probe(&mut self, call: &Arc<BlockedCall>, aim: ProbeAim) {
+        let probe = Arc::new(KeyProbe::of(call.hashes.len(), aim));
+        (0..call.hashes.len().min(LANES)).for_each(|key| self.go_to(call.clone(), probe.clone(), key));
     }
 
     /// Takes a lane to a key, or ends it.
-    fn go_to(&mut self, call: Arc<BlockedCall>, survey: Arc<KeySurvey>, key: usize) {
+    fn go_to(&mut self, call: Arc<BlockedCall>, probe: Arc<KeyProbe>, key: usize) {
         if let Some(&hash) = call.hashes.get(key).filter(|_| !call.is_called_off()) {
-            self.send(self.core.topology.owners.owner_of(hash), BlockedWork::Survey(call, survey, key));
-        } else if let Some(replies) = survey.end_lane() {
-            match survey.aim {
-                SurveyAim::Elements => self.end_survey(call, replies),
-                SurveyAim::Hint => self.follow_hint(call, &replies),
-                SurveyAim::Groups => self.on_groups(call, replies),
+            self.send(self.core.topology.owners.owner_of(hash), BlockedWork::Probe(call, probe, key));
+        } else if let Some(replies) = probe.end_lane() {
+            match probe.aim {
+                ProbeAim::Elements => self.end_probe(call, replies),
+                ProbeAim::Hint => self.follow_hint(call, &replies),
+                ProbeAim::Groups => self.on_groups(call, replies),
             }
         }
     }
 
-    pub(super) fn ask_key(&mut self, call: &Arc<BlockedCall>, survey: Arc<KeySurvey>, key: usize) {
-        if let Some(words) = call.command.question_for_group(key).filter(|_| survey.aim == SurveyAim::Groups) {
-            return self.attempt(call, &words, AttemptPurpose::Survey(survey, key));
+    pub(super) fn ask_key(&mut self, call: &Arc<BlockedCall>, probe: Arc<KeyProbe>, key: usize) {
+        if let Some(words) = call.command.question_for_group(key).filter(|_| probe.aim == ProbeAim::Groups) {
+            return self.attempt(call, &words, AttemptPurpose::Probe(probe, key));
         }
         self.join(call, key);
-        let purpose = AttemptPurpose::Survey(survey, key);
+        let purpose = AttemptPurpose::Probe(probe, key);
         match call.command.question_for_newest(key) {
             Some(words) => self.attempt(call, &words, purpose),
             None if call.command.reads_streams() => self.attempt_at(call, key..key + 1, purpose),
@@ -44,22 +44,16 @@ impl BlockedStep<'_> {
         }
     }
 
-    pub(super) fn on_answer(
-        &mut self,
-        call: Arc<BlockedCall>,
-        survey: Arc<KeySurvey>,
-        key: usize,
-        reply: AttemptReply,
-    ) {
+    pub(super) fn on_answer(&mut self, call: Arc<BlockedCall>, probe: Arc<KeyProbe>, key: usize, reply: AttemptReply) {
         if reply.error_text().is_none() && call.command.question_for_newest(key).is_some() {
             call.command.set_newest(key, reply.strings().next());
-            return self.go_to(call, survey, key);
+            return self.go_to(call, probe, key);
         } else if reply.is_null() {
             call.command.set_mark(key..key + 1, reply.aux);
         } else if !reply.is_zero() {
-            survey.note(key, reply);
+            probe.note(key, reply);
         }
-        self.go_to(call, survey, key + LANES);
+        self.go_to(call, probe, key + LANES);
     }
 
     fn on_groups(&mut self, call: Arc<BlockedCall>, replies: BTreeMap<usize, AttemptReply>) {
@@ -85,7 +79,7 @@ impl BlockedStep<'_> {
         }
     }
 
-    fn end_survey(&mut self, call: Arc<BlockedCall>, replies: BTreeMap<usize, AttemptReply>) {
+    fn end_probe(&mut self, call: Arc<BlockedCall>, replies: BTreeMap<usize, AttemptReply>) {
         let mut pass = FirstPass::default();
         if call.command.reads_streams() {
             let (errors, found): (Vec<_>, _) = replies.into_values().partition(|reply| reply.error_text().is_some());

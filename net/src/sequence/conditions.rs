@@ -28,20 +28,20 @@ pub struct DataOutline {
 /// What one core shows all senders.
 #[derive(Debug)]
 #[repr(align(128))]
-pub struct VoteWishes {
+pub struct VoteConditions {
     is_guarded: AtomicBool,
     /// The version of the rules by which it names keys.
     layout: AtomicU64,
     outline: AtomicU64,
 }
 
-impl Default for VoteWishes {
-    fn default() -> VoteWishes {
-        VoteWishes { is_guarded: true.into(), layout: 0.into(), outline: 0.into() }
+impl Default for VoteConditions {
+    fn default() -> VoteConditions {
+        VoteConditions { is_guarded: true.into(), layout: 0.into(), outline: 0.into() }
     }
 }
 
-impl VoteWishes {
+impl VoteConditions {
     /// Whether each run that writes needs the core's vote, if its keys are named by this version of the rules.
     #[inline]
     pub fn guards_against(&self, layout: u64) -> bool {
@@ -108,19 +108,19 @@ mod tests {
 
     #[test]
     fn a_write_needs_a_vote_while_the_guard_is_up_or_its_keys_may_have_moved() {
-        let wishes = VoteWishes::default();
-        assert!(wishes.include(&writing(0), 0, false) && !wishes.include(&RunTerms::default(), 0, false));
-        wishes.lower_guard(3);
-        assert_eq!([2, 3].map(|layout| wishes.include(&writing(0), layout, false)), [true, false]);
+        let conditions = VoteConditions::default();
+        assert!(conditions.include(&writing(0), 0, false) && !conditions.include(&RunTerms::default(), 0, false));
+        conditions.lower_guard(3);
+        assert_eq!([2, 3].map(|layout| conditions.include(&writing(0), layout, false)), [true, false]);
     }
 
     #[test]
     fn only_whole_steps_need_a_vote_for_memory_and_only_long_replies_for_room() {
-        let wishes = VoteWishes::default();
-        wishes.lower_guard(0);
-        wishes.show(DataOutline { longest_string: 64 << 10, has_limit: true, ..DataOutline::default() });
-        assert_eq!([16, 17].map(|strings| wishes.include(&writing(strings), 0, false)), [false, true]);
-        assert!(wishes.include(&writing(1), 0, true));
-        assert!(wishes.include(&RunTerms { wholes: vec![Range { start: 0, end: 1 }], ..writing(0) }, 0, false));
+        let conditions = VoteConditions::default();
+        conditions.lower_guard(0);
+        conditions.show(DataOutline { longest_string: 64 << 10, has_limit: true, ..DataOutline::default() });
+        assert_eq!([16, 17].map(|strings| conditions.include(&writing(strings), 0, false)), [false, true]);
+        assert!(conditions.include(&writing(1), 0, true));
+        assert!(conditions.include(&RunTerms { wholes: vec![Range { start: 0, end: 1 }], ..writing(0) }, 0, false));
     }
 }
