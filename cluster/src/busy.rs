@@ -62,7 +62,7 @@ pub struct CoreSigns {
     pub due: Millis,
     /// A number that long work changes between its steps.
     pub progress: u64,
-    /// How long its thread has waited for a CPU, in all its incarnation.
+    /// How long its thread has waited for a CPU, in all its life.
     pub queued_ms: Millis,
     /// How long one step may take.
     pub longest_ms: Millis,

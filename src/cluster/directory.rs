@@ -278,12 +278,14 @@ impl Directory {
 
     fn write_map(&mut self, map: &[u8]) -> io::Result<()> {
         self.note_version(Map::version_of(map))?;
-        let mut bytes = Vec::with_capacity(MAP_HEADER + map.len());
-        bytes.extend_from_slice(MAP_MAGIC);
-        bytes.extend_from_slice(&xxh3_64(map).to_le_bytes());
-        bytes.extend_from_slice(map);
-        replace_file(&self.path.join(MAP), &bytes, FileRole::Private)
+        write_map_in(&self.path, map)
     }
+}
+
+/// Replaces the file `map` of a directory by one with this encoded map.
+pub(crate) fn write_map_in(dir: &Path, map: &[u8]) -> io::Result<()> {
+    let bytes = [&MAP_MAGIC[..], &xxh3_64(map).to_le_bytes(), map].concat();
+    replace_file(&dir.join(MAP), &bytes, FileRole::Private)
 }
 
 /// Refuses a directory with [`DiskThread::mark_second_cluster`]. The node would serve that cluster again.
@@ -772,8 +774,8 @@ mod tests {
         for incarnation in 0..4 {
             let mut opened = place.open(incarnation, 1).unwrap();
             if incarnation > 0 {
-                assert_eq!(opened.remembered.voter, state(3 * incarnation), "life {incarnation}");
-                assert_eq!(opened.remembered.map, Some(map(incarnation)), "life {incarnation}");
+                assert_eq!(opened.remembered.voter, state(3 * incarnation), "incarnation {incarnation}");
+                assert_eq!(opened.remembered.map, Some(map(incarnation)), "incarnation {incarnation}");
             }
             write_states(&mut opened.disk, 3 * incarnation + 1..=3 * incarnation + 3);
             opened.disk.map(map(incarnation + 100).encode(), None);
@@ -894,7 +896,7 @@ mod tests {
         fs::write(place.file(IDENTITY), "id = 1\n").unwrap();
         assert!(why(place.open(2, 2)).0.contains("is damaged"));
         fs::write(place.file(IDENTITY), format!("id = {:032x}\nboot = {}\n", 1, u64::MAX)).unwrap();
-        assert!(why(place.open(2, 2)).0.contains("is damaged"), "there is no life after the last");
+        assert!(why(place.open(2, 2)).0.contains("is damaged"), "there is no incarnation after the last");
         fs::remove_file(place.file(IDENTITY)).unwrap();
         assert!(why(place.open(2, 2)).0.contains("belong to another node"));
     }

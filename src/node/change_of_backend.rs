@@ -13,14 +13,14 @@ use gridkv_cluster::register::Ballot;
 use gridkv_engine::disk::{DataDirectory, sync_directory};
 
 use crate::Error;
-use crate::cluster::directory::Opened;
+use crate::cluster::directory::{Opened, write_map_in};
 use crate::commands::catalog;
 use crate::config::{Config, DataConfig};
 use crate::node::remembered::has_several_nodes;
 
 /// Lets a single node forget its cluster in memory. Returns whether it has: the directory must then be opened again.
 ///
-/// The map goes last, so a start after a crash repeats all steps.
+/// The newest map is saved before the votes go, and goes last. So a start after a crash repeats all steps.
 pub(super) fn leave_memory(dir: &Path, data: &DataConfig, own: &Opened) -> Result<bool, Error> {
     let is_single = |map: &Map| !map.is_on_disk() && !has_several_nodes(map) && map.last_life_of(own.id).is_some();
     let newest = own.remembered.map.as_ref().and_then(|_| own.remembered.newest());
@@ -29,6 +29,7 @@ pub(super) fn leave_memory(dir: &Path, data: &DataConfig, own: &Opened) -> Resul
         catalog::files::move_beside_data(dir, log, &data.dir)?;
     }
     let forget = || -> io::Result<()> {
+        write_map_in(dir, &map.encode())?;
         for slot in ["voter.a", "voter.b"] {
             File::create(dir.join(slot))?.sync_all()?;
         }

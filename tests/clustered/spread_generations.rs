@@ -228,7 +228,7 @@ fn shards_without_a_quorum_are_left_out_of_a_spread_generation_until_they_return
     let frozen = &holders.iter().find(|nodes| !nodes.contains(&sequencer)).unwrap()[..2];
     let (node, is_done) = (other_than(&cluster, &[frozen[0], frozen[1], sequencer]), &AtomicBool::new(false));
     let left_out = |is_meant: fn(u64) -> bool| {
-        until("an era has begun", || {
+        until("a generation has begun", || {
             let sequence = &node.status()["sequence"];
             (!sequence["sequencer"].is_null() && is_meant(sequence["left_out"].as_u64()?)).then_some(())
         })

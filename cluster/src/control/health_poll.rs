@@ -2,8 +2,8 @@
 //!
 //! ```text
 //!   driver        this node                     each member, this one too      its driver
-//!     │─ health_poll ▶│── HealthAsked{round} ────────────▶│── wants_health ───────▶│ asks its cores
-//!     │◀ health_polls ┤◀─ HealthTold{round, report} ──────┤◀─ on_health ───────────┤
+//!     │─ poll ───────▶│── HealthAsked{round} ────────────▶│── wants_health ───────▶│ asks its cores
+//!     │◀─ results ────┤◀─ HealthTold{round, report} ──────┤◀─ on_health ───────────┤
 //! ```
 //!
 //! An answer serves its round and all earlier ones, so each report is younger than the question that it answers. A

@@ -2,7 +2,7 @@
 //!
 //! Such work may use any key, so other commands wait for it. Further work need not: the backplane runs it in order.
 //!
-//! In a cluster each such wait costs round trips. So there a few plain commands between two works join the batch, too.
+//! In a cluster each such wait costs round trips. So there one plain command between two works joins the batch, too.
 //!
 //! Other clients may come between any two works. So nothing joins that would share a run with the next command.
 
@@ -16,29 +16,20 @@ use crate::resp::{ArgumentSpan, DecodeLimits, Decoder, ParsedInput};
 /// Most works in a batch, and most bytes of requests behind its first one.
 const MOST_WORKS: usize = 32;
 const MOST_BYTES: usize = 16 << 10;
-/// Most plain commands between two works. More share a round trip of their own, and need no locks.
-const MOST_BETWEEN: usize = 4;
 
 /// Whether a command is a short one for one key.
 fn is_plain(spec: &Spec) -> bool {
     spec.route == Route::Key && spec.first_key == 1 && spec.atomic_role() == AtomicRole::Keyed && !spec.scans()
 }
 
-/// Whether a script, or a command with several keys, follows behind few plain commands. With runs it must follow at
-/// once, and be none that a run takes.
-fn has_work_soon(mut input: &[u8], limits: &DecodeLimits, has_runs: bool) -> bool {
-    let (mut decoder, mut spans) = (Decoder::new(), Vec::new());
-    for _ in 0..if has_runs { 1 } else { MOST_BETWEEN } {
-        let Ok(ParsedInput::Command { consumed }) = decoder.parse(input, limits, &mut spans) else { return false };
-        let Some(spec) = command::lookup(spans[0].of(input)) else { return false };
-        if !is_plain(spec) {
-            let has_several = spans.len() > 1 + spec.step as usize && !spec.awaits_keys();
-            return spec.atomic_role() == AtomicRole::Script
-                || has_several && (spec.route == Route::Shard || matches!(spec.route, Route::Split(_)) && !has_runs);
-        }
-        input = &input[consumed..];
-    }
-    false
+/// Whether the next command is a script, or has several keys. With runs it must be none that a run takes.
+fn is_work_next(input: &[u8], limits: &DecodeLimits, has_runs: bool) -> bool {
+    let mut spans = Vec::new();
+    let Ok(ParsedInput::Command { .. }) = Decoder::new().parse(input, limits, &mut spans) else { return false };
+    let Some(spec) = command::lookup(spans[0].of(input)) else { return false };
+    let has_several = spans.len() > 1 + spec.step as usize && !spec.awaits_keys();
+    spec.atomic_role() == AtomicRole::Script
+        || has_several && (spec.route == Route::Shard || matches!(spec.route, Route::Split(_)) && !has_runs)
 }
 
 impl Session {
@@ -67,13 +58,13 @@ impl Session {
             let leaves_run = has_runs
                 && spec.id == CommandId::EXEC
                 && self.transaction.multi.as_ref().is_some_and(|multi| are_bounded(&multi.queue, |_, _| true))
-                && !(rest.is_empty() || has_work_soon(rest, &wire, true));
+                && !(rest.is_empty() || is_work_next(rest, &wire, true));
             self.barrier.is_between_works = self.transaction.multi.is_none()
                 && is_plain(spec)
                 && self.client.level == 0
                 && back.sharing() == ShardSharing::Logged
                 && back.placement().is_all_atomic(back.sharing())
-                && has_work_soon(rest, &wire, has_runs);
+                && is_work_next(rest, &wire, has_runs);
             let may_join = self.barrier.is_between_works || !leaves_run && self.may_join_batch(spec, takes_all);
             if !may_join || self.dispatch(spans, &input[at..], back, out) != CommandOutcome::Done {
                 break;

@@ -108,7 +108,7 @@ pub(crate) enum ShareKind {
     /// A [`gridkv_cluster::spanning::step::TxnStep`].
     Step,
     /// A release whose client has its reply. It lasts as long as its shard is down, so it takes no room of other
-    /// requests: its coordinator bounds it.
+    /// requests: such a shard gives no further lock, so these are few.
     OwedStep,
     /// A [`crate::data::share::ShareRequest`] that only reads.
     Read,

@@ -68,8 +68,8 @@ pub(super) fn error(text: &str) -> RemoteAnswer<'_> {
     RemoteAnswer { status: ReplyStatus::Error, aux: 0, bytes: text.as_bytes() }
 }
 
-#[cold]
 /// The error of a request that is a step of atomic work.
+#[cold]
 pub(super) fn work_error(error: RequestError, shard: ShardId, settings: &Settings) -> WorkError {
     let text = error_text(error, shard, settings);
     match error {
@@ -79,6 +79,7 @@ pub(super) fn work_error(error: RequestError, shard: ShardId, settings: &Setting
     }
 }
 
+#[cold]
 pub(super) fn error_text(error: RequestError, ShardId(shard): ShardId, settings: &Settings) -> String {
     match error {
         RequestError::Failed(failure) => failure_text(failure, settings),

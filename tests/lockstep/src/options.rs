@@ -122,7 +122,7 @@ pub(crate) struct Options {
     pub(crate) set: Vec<String>,
     /// A test program with its arguments, which runs in place of the clients and faults, and starts its own nodes
     #[arg(last = true, conflicts_with_all = ["old_program", "nodes", "cores", "events", "workloads", "demand", "set"])]
-    #[arg(conflicts_with_all = ["eras", "storage", "power_cuts"])]
+    #[arg(conflicts_with_all = ["generations", "storage", "power_cuts"])]
     pub(crate) test: Vec<String>,
 }
 
@@ -138,7 +138,7 @@ impl Options {
             ("old-program", self.old_program.iter().map(|path| path.display().to_string()).collect()),
             ("nodes", self.nodes.iter().map(u8::to_string).collect()),
             ("cores", self.cores.iter().map(u8::to_string).collect()),
-            ("eras", names(&self.generations)),
+            ("generations", names(&self.generations)),
             ("storage", names(&self.storage)),
             ("events", names(&self.events)),
             ("workloads", names(&self.workloads)),
@@ -159,8 +159,8 @@ mod tests {
 
     #[test]
     fn the_printed_command_has_every_option_that_shapes_a_run() {
-        let flags = "--program a --old-program b --nodes 3 --cores 2 --generations none --storage tiered --events faults \
-            --workloads lists --workloads queues --demand no-gaps --set fsync=never --twice";
+        let flags = "--program a --old-program b --nodes 3 --cores 2 --generations none --storage tiered \
+            --events faults --workloads lists --workloads queues --demand no-gaps --set fsync=never --twice";
         let options = Options::parse_from(format!("lockstep --seeds 9 {flags}").split(' '));
         assert_eq!(options.command_for(7), format!("scripts/lockstep --seed 7 {flags}"));
     }

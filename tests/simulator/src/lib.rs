@@ -212,7 +212,7 @@ mod tests {
             assert_eq!(run.violation, None, "seed {seed}");
             sum = [0, 1, 2].map(|at| sum[at] + run.stats.sequenced[at]);
         }
-        assert!(!sum.contains(&0), "transactions, eras and cuts: {sum:?}");
+        assert!(!sum.contains(&0), "transactions, generations and cuts: {sum:?}");
     }
 
     #[test]

@@ -478,7 +478,7 @@ fn many(args: &Args, planted: Planted) -> usize {
     }
     if let [done @ (1..), generations, cuts] = sum.sequenced {
         println!(
-            "sequence: {done} transactions done, {generations} eras, {cuts} cuts, {} of them without some shard",
+            "sequence: {done} transactions done, {generations} generations, {cuts} cuts, {} of them without some shard",
             sum.generations_without_shards
         );
     }

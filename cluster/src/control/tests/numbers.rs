@@ -24,7 +24,7 @@ fn a_node_restarts_through_the_turns_of_numbers_that_are_in_use() {
     while world.nodes[&peer(1)].map().unwrap().epoch < 65_560 {
         boot += 1;
         world.start(3, boot, seeds());
-        assert!(world.run_until(30_000, |world| world.at_rest(3, 3)), "life {boot}");
+        assert!(world.run_until(30_000, |world| world.at_rest(3, 3)), "incarnation {boot}");
     }
     assert!(world.nodes[&peer(3)].me() < NodeNo(100));
 }
@@ -45,5 +45,5 @@ fn incarnations_with_one_number_are_not_taken_for_each_other() {
     out.messages.clear();
     second.on_message(now, &from_third, &mut out);
     let bodies = Vec::from_iter(out.messages.iter().map(|(_, bytes)| Envelope::decode(bytes).unwrap().body));
-    assert!(matches!(bodies[..], [Body::Map(_)]), "the former life only learns that it has ended");
+    assert!(matches!(bodies[..], [Body::Map(_)]), "the former incarnation only learns that it has ended");
 }

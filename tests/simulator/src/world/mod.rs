@@ -829,7 +829,7 @@ impl World {
         let former = self.nodes[node].no;
         self.nodes[node].start(&self.options, self.options.cores, &map, self.planted);
         let boot = self.nodes[node].boot;
-        self.trace.note(self.time, node, None, || format!("starts, life {boot}"));
+        self.trace.note(self.time, node, None, || format!("starts, incarnation {boot}"));
         if self.planted.has(Bug::SameIncarnation) && former != NodeNo(0) {
             // Does not ask for a new number: the node continues as its former incarnation.
             self.nodes[node].no = NodeNo(0);

@@ -176,7 +176,7 @@ impl World {
         let plane = Plane::start(&self.options, &mut self.nodes[node].disk, node, &seeds, wall, planted, seed);
         self.nodes[node].plane = Some(plane);
         self.log.on_start(self.time);
-        self.trace.note(self.time, node, None, || format!("starts, life {boot}"));
+        self.trace.note(self.time, node, None, || format!("starts, incarnation {boot}"));
         self.push(500 * MS, What::Sweep { node, boot });
         if self.options.log.is_some() || self.options.switches {
             self.begin_heartbeats(node);

@@ -259,7 +259,7 @@ impl World {
         if let Some(shard) = self.newest.placements.iter().position(|placement| placement.primary == incarnation) {
             return self.violate(
                 Rule::Served,
-                format!("life {incarnation} stands still, and is the primary of shard {shard}"),
+                format!("incarnation {incarnation} stands still, and is the primary of shard {shard}"),
             );
         }
         let Some((stuck, at, shards)) = self.log.busy.stuck.take() else { return };

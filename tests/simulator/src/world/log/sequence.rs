@@ -187,7 +187,7 @@ impl World {
                 |shard: &ShardId| self.maps.range(cut.epoch..).any(|(_, it)| it.left_out(*shard).is_some());
             for shard in Vec::from_iter(shards.into_iter().map(ShardId).filter(|it| is_cut(it) && !was_left_out(it))) {
                 let position = LogPosition { term: cut.placement(shard).term(), index: 0 };
-                self.demand_majority("an era has ended", PiecePlace { shard, position, epoch: cut.epoch });
+                self.demand_majority("a generation has ended", PiecePlace { shard, position, epoch: cut.epoch });
             }
         }
         if is_cut

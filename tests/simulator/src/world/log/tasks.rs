@@ -92,7 +92,7 @@ pub(super) struct ListWorld {
     tries: u64,
     history: Vec<ListTransaction>,
     queries: Vec<ListQuery>,
-    /// For those that were answered at their commits: when all their shards had their shares.
+    /// For those that were answered before their releases: when all their shards had their shares.
     settled: BTreeMap<usize, u64>,
 }
 
