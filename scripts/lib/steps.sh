@@ -1,6 +1,6 @@
 # shellcheck shell=bash
-# Runs the steps of a test script: for each name in STEPS, the function step_NAME. Sourced after common.sh and
-# ensure.sh, never run.
+# Runs the steps of a test script: for each name in STEPS, the function step_NAME. A step NAME.PART is that
+# function with the argument PART. Sourced after common.sh and ensure.sh, never run.
 
 # skip_part WHAT: the step goes on without something. The summary names it.
 skip_part() { say "skipped: $*" | tee -a "${SKIPPED_PARTS:?run_steps sets it}"; }
@@ -19,7 +19,7 @@ is_step() { [[ $1 != *" "* && " ${STEPS[*]} " == *" $1 "* ]]; }
 
 # run_steps [STEP... | --failed | --list | --help]
 run_steps() {
-    local chosen=("${STEPS[@]}") step
+    local chosen=("${STEPS[@]}") name step
     case "${1:-}" in
     --list)
         printf '%s\n' "${STEPS[@]}"
@@ -32,10 +32,14 @@ run_steps() {
     --failed) mapfile -t chosen < <(unfinished_steps) ;;
     "") ;;
     *)
-        for step in "$@"; do
-            is_step "$step" || die "no step is called '$step'; there are: ${STEPS[*]}"
+        chosen=()
+        for name; do
+            [[ " ${STEPS[*]} ${STEPS[*]%%.*} " == *" $name "* && $name != *" "* ]] ||
+                die "no step is called '$name'; there are: ${STEPS[*]}"
+            for step in "${STEPS[@]}"; do
+                if [[ $step == "$name" || $step == "$name".* ]]; then chosen+=("$step"); fi
+            done
         done
-        chosen=("$@")
         ;;
     esac
     run_each "${chosen[@]}"
@@ -55,7 +59,7 @@ run_step() {
     {
         time (
             set -e
-            "step_$1"
+            "step_${1%%.*}" "${1#*.}"
         ) 2>&1 </dev/null | tee "$files.log"
         code=${PIPESTATUS[0]}
     } 2>"$files.clock"
@@ -106,7 +110,7 @@ run_each() {
             if [ "$result" != FAILED ] || [ "$code" = "$FAILED_AND_LISTED" ]; then sed -i "/^$step\$/d" "$UNFINISHED_STEPS"; fi
             while read -r part; do skipped+=("$step, $part"); done <"$files.skipped"
             printf '==== %s: %s in %d s\n' "$step" "$result" "$seconds"
-            summary+=("$(printf '%-14s %-8s %5d s %5d s of CPU time' "$step" "$result" "$seconds" "$cpu")")
+            summary+=("$(printf '%-22s %-8s %5d s %5d s of CPU time' "$step" "$result" "$seconds" "$cpu")")
         done
         # Later steps would fail for the same reason, or try an old program.
         if [[ " ${failed[*]} " =~ \ (tools|build|build-rest|optimise)\  ]]; then break; fi
@@ -119,7 +123,7 @@ run_each() {
         fi
     done
     printf '\n'
-    printf '%s\n' "${summary[@]}" "$(printf '%-23s %5d s' all "$SECONDS")" ""
+    printf '%s\n' "${summary[@]}" "$(printf '%-31s %5d s' all "$SECONDS")" ""
     [ ${#failed[@]} -eq 0 ] || printf 'failed: %s (see %s; --failed repeats it)\n' "${failed[*]}" "$TARGET/test-logs"
     [ ${#skipped[@]} -eq 0 ] || printf '%s\n' "${skipped[@]}"
     printf '%d passed, %d failed%s\n' "$passed" "${#failed[@]}" "${skipped:+, ${#skipped[@]} skipped}"

@@ -114,8 +114,10 @@ list_tests() {
     nextest list --profile quick --ignore-default-filter --cargo-quiet --message-format oneline "$@"
 }
 
-# run_nextest FLAGS...: runs tests, and keeps the list of the failed ones for `scripts/test --failed`.
+# run_nextest FLAGS...: runs tests, and keeps the list of the failed ones for `scripts/test --failed`. With
+# NEXTEST_PART=2/3 it runs the second third of them.
 run_nextest() {
+    set -- "$@" ${NEXTEST_PART:+--partition "hash:$NEXTEST_PART"}
     local report=$ROOT/target/nextest/quick/junit.xml code=0 config=.config/nextest.toml
     local -x TEST_TIMES=${STEP_FILES:?run_step sets it}.times
     rm -f "$report"
