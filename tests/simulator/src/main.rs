@@ -24,7 +24,7 @@ const OF_CONTROL: [Bug; 3] = [Bug::JointUnion, Bug::VoterForgets, Bug::NumbersRu
 
 /// `--planted` looks for this bug only if `--bug` names it. A test of the control plane shows it.
 const TOO_RARE: Bug = Bug::OldVoterVotes;
-/// Few seeds show these. With `--bug` a run over many seeds looks for one, which a test can then name.
+/// Few seeds show these, so tests plant them. With `--bug` a run looks for such a seed.
 const OF_NAMED_TESTS: [Bug; 2] = [Bug::RetriesLockAll, Bug::EmptyCopyWinsAlone];
 
 /// How the copies of a shard are kept equal.

@@ -73,13 +73,21 @@ const REPLACE_AFTER_MS: u64 = 8000;
 
 /// Three nodes at rest with two copies on disk. With an interval between syncs, a kill leaves them short.
 fn two_copies_on_disk(interval_ms: Option<u64>) -> World {
+    at_rest(&of_two_copies(interval_ms), Planted::default())
+}
+
+fn of_two_copies(interval_ms: Option<u64>) -> Options {
     let (quorums, drawn) = (Quorums { n: 2, w: 2, r: 2 }, Options::of_log_on_disk(1, 1000));
     let mut options = Options { nodes: 3, quorums, clients: 0, loss: 0, delay_us: 1000, faults: Vec::new(), ..drawn };
     let log = options.log.as_mut().expect("it is drawn with one");
     (log.meddle_ms, log.late_news, log.cores) = (0, 0, vec![1]);
     (options.replace_after_ms, log.limits.patience_ms) = (REPLACE_AFTER_MS, REPLACE_AFTER_MS);
     log.disks = Some(DiskOptions { interval_ms, append_us: 50, sync_us: 200, snapshot_ms: 5000 });
-    let mut world = World::new(&options, Planted::default(), Trace::new());
+    options
+}
+
+fn at_rest(options: &Options, planted: Planted) -> World {
+    let mut world = World::new(options, planted, Trace::new());
     until(&mut world, "founding", |world| is_whole(&world.newest) && world.time > 15_000 * MS);
     world
 }
@@ -277,29 +285,36 @@ fn a_move_ends_although_its_rest_has_timed_out_on_a_slow_link() {
 /// starting, so the empty copy must not win at once.
 #[test]
 fn after_an_accepted_loss_an_empty_copy_waits_for_the_node_with_the_data() {
-    let world = &mut two_copies_on_disk(None);
-    let [empty, other, _] = nodes_by_role(world);
+    for outage_ms in [0, REPLACE_AFTER_MS + 1000] {
+        let waited_ms = wait_of_an_empty_copy(outage_ms, Planted::default());
+        assert!(waited_ms >= REPLACE_AFTER_MS / 2, "{waited_ms} ms after an outage of {outage_ms} ms");
+    }
+    #[cfg(feature = "planted")]
+    assert!(wait_of_an_empty_copy(REPLACE_AFTER_MS + 1000, Planted::with(Bug::EmptyCopyWinsAlone)) < 1000);
+}
+
+/// How long the empty copy waits as the primary. After an outage beyond its patience, it counts as intact.
+fn wait_of_an_empty_copy(outage_ms: u64, planted: Planted) -> u64 {
+    let world = &mut at_rest(&Options { replace_after_ms: 10 * REPLACE_AFTER_MS, ..of_two_copies(None) }, planted);
+    let [other, empty, _] = nodes_by_role(world);
     [empty, other].into_iter().for_each(|node| world.stop(node));
     world.nodes[empty].files.clear();
     // Only then does the judge let the map count a loss.
     [empty, other].into_iter().for_each(|node| world.note_bad_disk(node));
     world.start(empty);
     until(world, "return", |world| world.newest.placement(SHARD).names(world.nodes[empty].no));
+    let accepted_at = world.time + outage_ms * MS;
+    until(world, "outage", |world| world.time >= accepted_at);
     let epoch = world.newest.placement(SHARD).epoch;
     world.propose(MapChange::Steps(vec![ShardStep { shard: SHARD.0, epoch, transition: Transition::AcceptLoss }]));
     until(world, "count", |world| world.newest.placement(SHARD).losses > 0);
-    let heard_at = world.time + 1500 * MS;
-    until(world, "news of the loss", |world| world.time > heard_at);
-    let (epoch, node) = (world.newest.placement(SHARD).epoch, world.nodes[empty].no);
-    world.propose(MapChange::Steps(vec![ShardStep { shard: SHARD.0, epoch, transition: Transition::First { node } }]));
-    until(world, "naming", |world| world.newest.placement(SHARD).primary == node);
-    let counted_at = world.time;
+    until(world, "naming", |world| world.newest.placement(SHARD).primary == world.nodes[empty].no);
+    let named_at = world.time;
 
     until(world, "promotion", |world| {
         world.nodes[empty].cores[0].shards.log().is_some_and(|log| log.copy(SHARD).last.index > 0)
     });
-    let waited_ms = (world.time - counted_at) / MS;
-    assert!(waited_ms >= REPLACE_AFTER_MS / 2, "{waited_ms} ms");
+    (world.time - named_at) / MS
 }
 
 /// The power fails just after a list has moved. The files of its former core have all that was written, and
