@@ -164,7 +164,8 @@ fn a_script_locks_the_keys_that_it_finds_in_a_further_round_trip_each() {
     ask(client, "MSET a b b c c d");
     let chain = "local key = KEYS[1] for _ = 1, 3 do key = redis.call('GET', key) end return redis.call('INCR', key)";
     at_most(3.0, "declared keys", &nodes, || drop(send(client, &script(chain, &["a", "b", "c", "d"]))));
-    at_most(6.0, "a chain of three", &nodes, || drop(send(client, &script(chain, &["a"]))));
+    // The first try goes to the primary of its one declared key.
+    at_most(7.0, "a chain of three", &nodes, || drop(send(client, &script(chain, &["a"]))));
 }
 
 #[test]

@@ -252,10 +252,15 @@ fn shards_without_a_quorum_are_left_out_of_a_spread_generation_until_they_return
         Some(Vec::from_iter(keys.split_whitespace().filter(has_quorum).take(16))).filter(|it| it.len() == 16)
     });
     let client = &mut node.connect();
-    let sequenced = || cluster.nodes[sequencer].count(SEQUENCED);
-    let (reads, before) = (String::from_iter(served.iter().map(|key| format!("INCRBY {key} 0\n"))), sequenced());
-    let counts = send(client, &reads);
-    assert!(counts.iter().all(|count| count.integer() == counts[0].integer()) && sequenced() > before, "{counts:?}");
+    // Another node may have become the sequencer.
+    let sequenced =
+        || (0..6).filter(|at| !frozen.contains(at)).map(|at| cluster.nodes[at].count(SEQUENCED)).sum::<u64>();
+    let reads = String::from_iter(served.iter().map(|key| format!("INCRBY {key} 0\n")));
+    let counts = until("a pipeline is sequenced", || {
+        let (before, counts) = (sequenced(), send(client, &reads));
+        assert!(counts.iter().all(|count| count.integer() == counts[0].integer()), "{counts:?}");
+        (sequenced() > before).then_some(counts)
+    });
 
     frozen.iter().for_each(|at| cluster.nodes[*at].signal(libc::SIGCONT));
     left_out(|count| count == 0);
