@@ -395,6 +395,11 @@ fn settle(read: ReadSettings, of_cluster: Option<StorageKind>, is_printed: bool)
     let ReadSettings { mut told, given, system, log_format, mut warnings } = read.clone();
     let origin = |name: &str| given.iter().find(|given| given.setting.name == name).map(Given::origin);
     let found = storage::choose(&mut told, |name| origin(name).is_some(), DirectoryFacts::of, of_cluster);
+    if let Some(dir) = told.cluster.dir.as_ref().filter(|_| found.was_in_memory && told.peer_listen.is_none()) {
+        let problem = format!("{dir:?} has users and settings that a node with `peer_listen = none` does not read");
+        return Err(Refusal::new(problem)
+            .with_hint("leave `peer_listen` out: a single node then opens no peer port; or choose another directory"));
+    }
     add_cluster(&mut told, origin("peer_listen").is_some() || found.has_peers)?;
     let fitted = system.group.map(|group| told.node.fit_into_group(group, |name| origin(name).is_some()));
     if let (None, Some(machine), None) = (&fitted, system.machine, origin("maxmemory_clients")) {

@@ -245,7 +245,7 @@ pub enum Bug {
     RestTrustsClock,
     /// Each further try asks all its shards at once. Few worlds fail by that load, so only named tests plant it.
     RetriesLockAll,
-    /// After a counted loss an empty copy waits only for the nodes that count as alive. No known seed finds it.
+    /// After a counted loss an empty copy waits only for the nodes that count as alive. Only a named test plants it.
     EmptyCopyWinsAlone,
     /// The reply of a share that recovery has run is dropped.
     ReplyNotKept,

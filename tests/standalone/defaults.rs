@@ -108,6 +108,10 @@ fn a_directory_keeps_its_backend_and_a_single_node_takes_its_users_from_memory_t
     let folder = Scratch::new("defaults");
     life(&folder, &["--dir", "d", "--backend", "memory"], "ACL SETUSER ann on >sesame ~* +@all => OK");
     assert!(life(&folder, &["--dir", "d"], "AUTH ann sesame => OK").contains("in memory only"));
+    for backend in ["memory", "file"] {
+        let log = refusal(&folder, &["--dir", "d", "--backend", backend, "--peer-listen", "none"]);
+        assert!(log.contains("has users and settings"), "{log}");
+    }
     life_without_a_saved_map(&folder, "d", &["--dir", "d"], "ACL SETUSER bob on >word => OK");
     life(&folder, &["--dir", "d", "--backend", "file"], "AUTH ann sesame => OK\nSET k v => OK\nAUTH bob word => OK");
     life(&folder, &["--dir", "d"], "AUTH ann sesame => OK\nGET k => v");

@@ -1,7 +1,7 @@
 //! Reads that name no key, such as a step of a scan, and the locks that they wait for.
 //!
-//! A transaction is answered even if a shard is late with its share. But that shard then has its lock. So such a read waits
-//! for the locks that it finds at first, and for no later one. It claims nothing, so it holds up no transaction.
+//! A transaction is answered even if a shard is late with its share. But that shard then has its lock. So such a read
+//! waits for the locks that it finds at first, and for no later one. It claims nothing, so it holds up no transaction.
 //! It also waits while the shard has a flush mark.
 //!
 //! Not here: reads of named keys, and writes (`log/steps.rs`).
