@@ -1,8 +1,10 @@
 //! Decides which errors and closed connections the manual allows, given what was done to the nodes.
 //!
 //! Without a fault there is no excuse, except for the clients of a node that stops (OPERATIONS, "What clients
-//! notice"). During faults, only the errors in CONNECT's table "Errors and retries" are allowed.
+//! notice"), and for a dump beside a flush (BACKUPS). During faults,
+//! only the errors in CONNECT's table "Errors and retries" are allowed.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use super::{Attempt, Fate, Violation};
@@ -21,6 +23,8 @@ pub(crate) struct Excuses {
     pub(crate) stops: Vec<(usize, Range<Nanos>)>,
     /// From a new rule until its keys have been spread again, with the prefix of the rule.
     pub(crate) key_moves: Vec<(&'static str, Range<Nanos>)>,
+    /// The requests that flush a database, by their ids, each until its reply.
+    pub(crate) flushes: BTreeMap<u64, Range<Nanos>>,
     /// The end of the last pause of writes, which lets the reads of a pipeline go ahead, as in Redis.
     pub(crate) paused_until: Nanos,
     /// When a wall clock was set back. A key that has just expired then returns unless it was removed, as in Redis.
@@ -60,6 +64,9 @@ impl Excuses {
     pub(crate) fn allow_error(&self, node: usize, time: Range<Nanos>, text: &str) -> bool {
         // `EXECABORT` and the error of a script quote their cause.
         let has = |code: &str| text.split([' ', ':']).any(|word| word == code);
+        if has("TRYAGAIN") && has("flushed") && self.flushes.values().any(|flush| overlap(flush, &time)) {
+            return true;
+        }
         let is_disturbed = self.is_troubled(time.clone()) || self.is_stopping(node, time);
         self.is_memory_short && has("OOM") || is_disturbed && ERRORS_OF_FAULTS.into_iter().any(has)
     }
@@ -90,5 +97,13 @@ mod tests {
         assert_eq!([0, 1].map(|node| excuses.allow_close(node, 12..13)), [None, Some(Fate::Refused)]);
         assert_eq!(["UNKNOWN x", "ERR x", "OOM x"].map(|it| excuses.allow_error(0, 45..55, it)), [true, false, false]);
         assert!(!excuses.allow_error(0, 60..61, "UNKNOWN x"));
+    }
+
+    #[test]
+    fn a_flush_excuses_only_the_reading_that_it_ends() {
+        let excuses = Excuses { flushes: [(1, 10..20)].into(), ..Excuses::default() };
+        let ended = "TRYAGAIN the keys were flushed or replaced meanwhile";
+        assert_eq!([5..15, 21..30].map(|time| excuses.allow_error(0, time, ended)), [true, false]);
+        assert!(!excuses.allow_error(0, 5..15, "TRYAGAIN later"));
     }
 }

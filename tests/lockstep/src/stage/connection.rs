@@ -8,7 +8,7 @@ use super::shared::Stage;
 use super::wire::Wire;
 use crate::judges::excuses::fate_of_error;
 use crate::judges::{Attempt, Fate, Violation};
-use crate::model::time::{Nanos, SECOND, seconds};
+use crate::model::time::{NEVER, Nanos, SECOND, seconds};
 use crate::scenario::CLIENT_PORT;
 
 /// Far longer than any fault, and than the timeouts of a node.
@@ -116,6 +116,8 @@ impl Connection {
     /// Sends all requests at once, and waits for their replies.
     pub(crate) async fn send(&mut self, requests: &[Request]) -> Vec<Exchange> {
         let sent = self.stage.now();
+        let flushes = requests.iter().filter(|request| request.commands == ["FLUSHDB"]);
+        self.stage.excuses.borrow_mut().flushes.extend(flushes.map(|request| (request.id, sent..NEVER)));
         if let Ok(wire) = &mut self.wire {
             if !wire.has_got_end() {
                 self.last_open = self.last_open.max(sent.saturating_sub(self.stage.scenario.links.delay));
@@ -221,6 +223,7 @@ impl Connection {
         // The request that has failed may have been the one to make the key.
         let is_consequence = |text: &str| follows_failure && text.contains("no such key");
         let attempt = Attempt { id, connection: self.id, sent, ended, fate };
+        self.stage.excuses.borrow_mut().flushes.entry(id).and_modify(|flush| flush.end = ended);
         if let Some(text) = error.as_ref().filter(|text| !self.expects_errors && !is_consequence(text)) {
             self.stage.report(self.stage.excuses.borrow().blame(self.node, attempt, text));
         }
