@@ -82,12 +82,16 @@ impl PartOfRun<'_> {
 /// The frames for a core, each with its run.
 fn frames_of(batch: &SequencedBatch, core: CoreId) -> impl Iterator<Item = (PartOfRun<'_>, Frame<'_>)> {
     let mut nth = 0;
-    batch.parts[core.index()].frames().map(move |frame| {
-        let frame = frame.expect("batches inside a node are whole");
-        nth += batch.runs[nth..].iter().take_while(|run| run.conn != frame.head.conn).count();
-        let run = &batch.runs[nth];
-        (PartOfRun { bit: 1 << nth, run, wholes: &batch.wholes[run.wholes.clone()] }, frame)
-    })
+    batch.parts[core.index()].frames().map(
+        // As a call, it costs each request 90 instructions.
+        #[inline(always)]
+        move |frame| {
+            let frame = frame.expect("batches inside a node are whole");
+            nth += batch.runs[nth..].iter().take_while(|run| run.conn != frame.head.conn).count();
+            let run = &batch.runs[nth];
+            (PartOfRun { bit: 1 << nth, run, wholes: &batch.wholes[run.wholes.clone()] }, frame)
+        },
+    )
 }
 
 /// The first request of a frame.
