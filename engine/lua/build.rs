@@ -1,6 +1,9 @@
-//! Compiles the part of the binding to Luau that throws and catches.
+//! Compiles the part of the binding to Luau that is written in C++.
+
+// Cargo.toml names it only to pin its version.
+use luau0_src as _;
 
 fn main() {
-    println!("cargo::rerun-if-changed=src/exceptions.cpp");
-    cc::Build::new().cpp(true).std("c++17").file("src/exceptions.cpp").compile("gridkv_lua_exceptions");
+    println!("cargo::rerun-if-changed=src/binding.cpp");
+    cc::Build::new().cpp(true).std("c++17").file("src/binding.cpp").compile("gridkv_lua_binding");
 }

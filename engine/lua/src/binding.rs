@@ -11,7 +11,7 @@
 //! # Errors
 //!
 //! Luau raises an error by throwing a C++ exception. **No exception may meet a frame of Rust**: that would end a
-//! program that is built with `panic = "abort"`. So `exceptions.cpp` stands on both sides of Rust:
+//! program that is built with `panic = "abort"`. So `binding.cpp` stands on both sides of Rust:
 //!
 //! | what may raise | how Rust is kept out of it |
 //! |---|---|
@@ -32,7 +32,7 @@
 
 #![allow(unsafe_code)]
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::ffi::{CStr, c_char, c_int, c_void};
 use std::ptr;
 use std::rc::Rc;
@@ -41,9 +41,10 @@ use mlua::ffi::{self, lua_State};
 use mlua::{Error, Function, Lua, RegistryKey, Result, Value, WeakLua};
 
 use crate::host::{ScriptEnd, ScriptHost};
+use crate::numbers;
 use crate::state::ScriptState;
 
-// Of `exceptions.cpp`. Those that return a `bool` are Luau's functions of the same name, with false for an error. The
+// Of `binding.cpp`. Those that return a `bool` are Luau's functions of the same name, with false for an error. The
 // stack then has what it had before, and perhaps a message on top.
 unsafe extern "C-unwind" {
     fn gridkv_lua_builtin(thread: *mut lua_State) -> c_int;
@@ -218,6 +219,23 @@ unsafe extern "C-unwind" fn gridkv_lua_must_end(thread: *mut lua_State, collecto
         return false;
     }
     state.budget.on_interrupt(heap_bytes).is_err()
+}
+
+/// Writes a number as Lua 5.1 prints it, and returns the length.
+// SAFETY: no other crate has symbols with this prefix.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn gridkv_lua_print_number(target: *mut u8, number: f64) -> usize {
+    /// Luau's `LUAI_MAXNUM2STR`.
+    const TARGET_BYTES: usize = 48;
+    thread_local!(static TEXT: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) });
+    TEXT.with_borrow_mut(|text| {
+        text.clear();
+        numbers::write(text, number, numbers::LUA_DIGITS);
+        assert!(text.len() < TARGET_BYTES, "14 digits, a point, two signs and an exponent");
+        // SAFETY: Luau gives a buffer of `TARGET_BYTES` on its own stack.
+        unsafe { ptr::copy_nonoverlapping(text.as_ptr(), target, text.len()) };
+        text.len()
+    })
 }
 
 /// # Safety

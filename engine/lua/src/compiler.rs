@@ -36,7 +36,7 @@ pub(crate) fn compile(lua: &Lua, name: &str, source: &[u8], globals: Table) -> R
     let compiler = Compiler::new()
         .set_optimization_level(may_optimise.into())
         .set_mutable_globals(LOOKED_UP)
-        .set_disabled_builtins(["math.log", "tostring"]);
+        .set_disabled_builtins(["math.log"]);
     let load = |code: Vec<u8>| {
         lua.load(code).set_name(format!("={name}")).set_mode(ChunkMode::Binary).set_environment(globals).into_function()
     };

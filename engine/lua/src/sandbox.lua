@@ -25,16 +25,6 @@ end
 local unlisted = setmetatable({ __pack_implicit_arg = table.pack }, table.freeze({ __index = base.missing_global }))
 local strict = table.freeze({ __index = table.freeze(unlisted) })
 
--- Whether the value is a number that Luau may print otherwise than Lua 5.1.
-local function prints_differently(value)
-    return type(value) == "number" and (value % 1 ~= 0 or math.abs(value) >= 1e14)
-end
-
--- For a function of Luau that takes a number for a string.
-local function printed(value)
-    return if prints_differently(value) then base.number_text(value) else value
-end
-
 -- Strings and tables. Luau cannot interrupt its plain search, its sort, or one repetition in a pattern.
 
 -- These bound the product of the lengths of a text and a pattern.
@@ -58,7 +48,7 @@ local function within(text, start)
     return if type(start) == "number" and type(text) == "string" and start > #text then #text + 1 else start
 end
 
-local strings = pick(string, "byte char len lower rep reverse sub upper", {})
+local strings = pick(string, "byte char format len lower rep reverse sub upper", {})
 
 function strings.find(text, pattern, start, is_plain)
     if work(text, pattern) > QUICK_SEARCH then
@@ -83,28 +73,10 @@ strings.gfind = strings.gmatch
 
 function strings.gsub(text, pattern, replacement, most)
     admit(text, pattern)
-    local given = replacement
-    if type(given) == "string" and string.find(given, "%", 1, true) then
-        replacement = base.replacement(given)
-    elseif type(given) == "function" then
-        replacement = function(...)
-            return printed((given(...)))
-        end
-    elseif type(given) == "table" then
-        replacement = function(capture)
-            return printed(given[capture])
-        end
+    if type(replacement) == "string" and string.find(replacement, "%", 1, true) then
+        replacement = base.replacement(replacement)
     end
-    return string.gsub(text, pattern, printed(replacement), most)
-end
-
-function strings.format(...)
-    for at = 2, select("#", ...) do
-        if prints_differently((select(at, ...))) then
-            return string.format(base.format(...))
-        end
-    end
-    return string.format(...)
+    return string.gsub(text, pattern, replacement, most)
 end
 
 getmetatable("").__index = table.freeze(strings)
@@ -203,7 +175,7 @@ local shared = {
     cmsgpack = table.freeze(merge(builtins.cmsgpack, { _NAME = "cmsgpack", _VERSION = "lua-cmsgpack 0.4.0" })),
 }
 pick(_G, "gcinfo getmetatable ipairs next pairs rawequal rawget rawset", shared)
-pick(_G, "select tonumber type", shared)
+pick(_G, "select tonumber tostring type", shared)
 pick(base, "collectgarbage loadstring", shared)
 pick(builtins, "bit struct", shared)
 
@@ -225,7 +197,7 @@ function shared.assert(holds, ...)
     if holds then
         return holds, ...
     end
-    local message = printed((...))
+    local message = ...
     if type(message) == "string" then
         error(marked(message))
     end
@@ -237,11 +209,7 @@ function shared.error(value, level)
     if level < 1 then
         error(marked(value), 0)
     end
-    error(marked(printed(value)), level + 1)
-end
-
-function shared.tostring(value)
-    return if prints_differently(value) then base.number_text(value) else tostring(value)
+    error(marked(value), level + 1)
 end
 
 function shared.setmetatable(target, ...)

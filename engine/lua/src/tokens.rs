@@ -26,7 +26,7 @@ pub(crate) fn tokens(mut rest: &[u8]) -> impl Iterator<Item = &[u8]> {
     })
 }
 
-pub(crate) fn is_of_word(byte: &u8) -> bool {
+fn is_of_word(byte: &u8) -> bool {
     byte.is_ascii_alphanumeric() || *byte == b'_'
 }
 

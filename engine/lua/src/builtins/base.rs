@@ -14,13 +14,11 @@ pub(super) const FUNCTIONS: &[Builtin] = &[
     ("collectgarbage", collect_garbage),
     ("concat", concat),
     ("find", find_plain),
-    ("format", arguments_for_format),
     ("is_plain", |call| call.push(LuaItem::Boolean(call.string(0)?.find_byteset("^$*+?.([%-").is_none()))),
     ("loadstring", load_string),
     ("missing_global", |call| {
         Err(Error::runtime(format!("Script attempted to access nonexistent global variable '{}'", name(call, 1)?)))
     }),
-    ("number_text", |call| call.push(LuaItem::String(&call.string(0)?))),
     ("poll_at_every_step", |call| {
         call.state().budget.poll_at_every_step();
         Ok(())
@@ -84,26 +82,6 @@ fn find_plain(call: &mut LuaCall) -> Result<()> {
     let Some(at) = memmem::find(&text[skipped..], &needle) else { return call.push(LuaItem::Nil) };
     call.push(LuaItem::Number((skipped + at + 1) as f64))?;
     call.push(LuaItem::Number((skipped + at + needle.len()) as f64))
-}
-
-/// The arguments of `string.format`, with the numbers for `%s` and `%q` printed already.
-fn arguments_for_format(call: &mut LuaCall) -> Result<()> {
-    let format = call.string(0)?;
-    let (mut bytes, mut at) = (format.iter(), 1);
-    call.push_copy(0);
-    while at < call.arguments() && bytes.any(|&byte| byte == b'%') {
-        call.state().budget.spend(1)?;
-        match bytes.find(|byte| !b"-+ #.0123456789".contains(byte)) {
-            Some(b'%') => continue,
-            Some(b's' | b'q') if !matches!(call.item(at), LuaItem::String(_)) => {
-                call.push(LuaItem::String(&call.string(at)?))?;
-            }
-            _ => call.push_copy(at),
-        }
-        at += 1;
-    }
-    (at..call.arguments()).for_each(|at| call.push_copy(at));
-    Ok(())
 }
 
 /// Drops each `%` that escapes an ordinary character, which Luau refuses.

@@ -1,4 +1,5 @@
-// Throws and catches Luau's exceptions for binding.rs, so that none meets a frame of Rust. It decides nothing.
+// Throws and catches Luau's exceptions for binding.rs, so that none meets a frame of Rust, and takes the place of
+// Luau's printer of numbers. It decides nothing.
 
 #include <cstddef>
 #include <exception>
@@ -31,6 +32,7 @@ void lua_rawseti(lua_State *, int, int);
 // Of binding.rs.
 int gridkv_lua_run_builtin(lua_State *);
 bool gridkv_lua_must_end(lua_State *, int);
+std::size_t gridkv_lua_print_number(char *, double);
 
 // Luau calls these two.
 
@@ -80,4 +82,11 @@ bool gridkv_lua_rawsetfield(lua_State *thread, int table, const char *name) {
 bool gridkv_lua_rawseti(lua_State *thread, int table, int index) {
     return attempt([=] { lua_rawseti(thread, table, index); });
 }
+}
+
+// Luau turns each number into text with this function, as for `..`, and has no setting for it. It is the only symbol of
+// Luau's lnumprint.cpp, so the linker leaves that file out. It must stay in this file, which is always linked: then a
+// linker that takes Luau's file too reports a duplicate, instead of choosing in silence.
+char *luai_num2str(char *text, double number) {
+    return text + gridkv_lua_print_number(text, number);
 }
