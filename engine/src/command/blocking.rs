@@ -217,7 +217,7 @@ impl BlockingCommand {
             // Without its group the answer is an error.
             AwaitedElements::Undelivered(group) => {
                 let Some((entries, group)) = entries.and_then(|it| Some((it, it.group(group)?))) else { return 1 };
-                let has_idle = |ms| stream::claimable(entries, group, ms, now).next().is_some();
+                let has_idle = |ms| stream::has_claimable(entries, group, ms, now);
                 (top > Some(group.last) || self.min_idle_ms.is_some_and(has_idle)).into()
             }
             AwaitedElements::Entries => (top.is_none() || top > stream::parse_id(self.id(key)).ok()).into(),

@@ -62,7 +62,7 @@ const DIFFERENCES: &[(&str, &str)] = &[
     ("module", "Lists `ReJSON`, `bf` and `search`, which are built in."),
     ("ft.create ft.alter ft.dropindex ft.drop ft.aliasadd ft.aliasupdate ft.aliasdel ft._list ft.info ft.search ft.aggregate ft.cursor ft.tagvals ft.explain ft.explaincli ft.profile ft.get ft.mget ft.del ft.config ft.synupdate ft.syndump", "Refused in a transaction, in a script, and outside database 0. A query waits for an index that is being built. See [SEARCH](SEARCH.md)."),
     ("commandlog", "The log `slow` is that of `SLOWLOG`. Those of large requests and replies are turned off, and empty."),
-    ("xreadgroup xclaim xautoclaim", "At the memory limit, a new consumer gets `-OOM`, and so may a call for more than 1,024 entries. `XREADGROUP … CLAIM` chooses among the first 10,000 pending entries of the group, and a consumer that waits looks at them every 200 ms."),
+    ("xreadgroup xclaim xautoclaim", "At the memory limit, a new consumer gets `-OOM`, and so may a call for more than 1,024 entries. `XREADGROUP … CLAIM` looks at all pending entries of the group, and does so every 200 ms for a consumer that waits."),
     ("xinfo", "`radix-tree-keys` and `radix-tree-nodes` follow from the length alone."),
     ("select", "At most 255 databases."),
     ("hello info", "Report Redis 7.4.0, or the setting `redis_version`; `INFO` adds `gridkv_version`. The mode is `standalone`. With `--server-mode auto` it is `cluster`, unless the node has `--peer-listen none` or rules in the setting `together`; on the ports of `--core-ports` it always is. Fields about features that GridKV lacks are 0 or missing."),

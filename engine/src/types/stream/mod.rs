@@ -31,7 +31,7 @@ pub(super) use groups::{create, create_consumer, delete_consumer, destroy, set_i
 pub(super) use inspect::{info_consumers, info_groups, info_stream, xpending};
 pub use read::IN_XREADGROUP;
 pub(crate) use read::MARK_OPTION;
-pub(crate) use read::{StreamsRequest, claimable, reads_few, xlen, xrange, xread, xreadgroup, xrevrange};
+pub(crate) use read::{StreamsRequest, has_claimable, reads_few, xlen, xrange, xread, xreadgroup, xrevrange};
 pub(super) use references::{xackdel, xdelex};
 pub(crate) use rows::{DESCRIPTION, ROWS};
 pub(super) use write::{plain_trim, trims_quickly, xadd, xdel, xsetid, xtrim};

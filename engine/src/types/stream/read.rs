@@ -29,8 +29,6 @@ pub const IN_XREADGROUP: &str = " in XREADGROUP with GROUP option";
 
 /// Of one `XREADGROUP`, whose reply holds a frozen view of each.
 const MOST_STREAMS: usize = 4096;
-/// `CLAIM` looks at so many pending entries of a group, which are ordered by their IDs and not by their times.
-const MOST_CLAIMABLE: usize = 10_000;
 
 /// `XLEN key`
 pub(crate) fn xlen(ctx: &mut CommandContext<'_>) -> CommandResult {
@@ -261,19 +259,38 @@ struct GroupDelivery {
     parts: Vec<ReplyParts>,
 }
 
-/// The pending entries that still exist and have been idle for so long, from the longest time on.
-pub(crate) fn claimable(
+/// The pending entries that have been idle for so long, in the order of their IDs. `XDEL` may have removed some.
+fn idle_entries(
     stream: StreamView<'_>,
     group: ConsumerGroup,
     min_idle: Millis,
     now: Millis,
 ) -> impl Iterator<Item = PendingEntry> {
     let oldest = stream.entries().next().and_then(|rank| stream.0.at(rank)).map(EntryId::of);
-    let ranks = oldest.map_or(0..0, |id| first(group.pending_in(stream, None, id..=EntryId::MAX), MOST_CLAIMABLE));
-    let pending = stream.0.range(ranks).map(|element| group.pending_of(stream, element));
-    let mut idle = Vec::from_iter(pending.filter(|entry| now.saturating_sub(entry.delivered_at) >= min_idle));
-    idle.sort_by_key(|entry| entry.delivered_at);
-    idle.into_iter().filter(move |entry| stream.entry(entry.id).is_some())
+    let ranks = oldest.map_or(0..0, |id| group.pending_in(stream, None, id..=EntryId::MAX));
+    let pending = stream.0.range(ranks).map(move |element| group.pending_of(stream, element));
+    pending.filter(move |entry| now.saturating_sub(entry.delivered_at) >= min_idle)
+}
+
+/// Whether `CLAIM` would find an entry.
+pub(crate) fn has_claimable(stream: StreamView<'_>, group: ConsumerGroup, min_idle: Millis, now: Millis) -> bool {
+    idle_entries(stream, group, min_idle, now).any(|entry| stream.entry(entry.id).is_some())
+}
+
+/// So many of these entries that still exist, from the longest idle time on.
+fn longest_idle(stream: StreamView<'_>, idle: impl Iterator<Item = PendingEntry>, count: usize) -> Vec<PendingEntry> {
+    let (mut chosen, mut last_chosen) = (BTreeMap::new(), None);
+    for entry in idle {
+        let place = (entry.delivered_at, entry.id);
+        if last_chosen.is_none_or(|last| place < last) && stream.entry(entry.id).is_some() {
+            chosen.insert(place, entry);
+            if chosen.len() > count {
+                chosen.pop_last();
+                last_chosen = chosen.keys().next_back().copied();
+            }
+        }
+    }
+    chosen.into_values().collect()
 }
 
 impl GroupDelivery {
@@ -373,7 +390,7 @@ pub(crate) fn xreadgroup(ctx: &mut CommandContext<'_>) -> CommandResult {
         let (stream, group) =
             find_group(ctx.store.collection(key, Stream, ctx.now)?.map(StreamView), [key, name], IN_XREADGROUP)?;
         has_work |= history_start(id)?.is_some() || stream.top() > Some(group.last);
-        has_work = has_work || block.and(min_idle).is_some_and(|ms| claimable(stream, group, ms, now).next().is_some());
+        has_work = has_work || block.and(min_idle).is_some_and(|ms| has_claimable(stream, group, ms, now));
         let is_new = group.consumer(stream, consumer).is_none();
         // Twice is of use: for the pending entries, and for new ones.
         if keys.len() > 2 && *namings.entry(key).and_modify(|times| *times += 1).or_insert(1) > 2 {
@@ -403,7 +420,7 @@ pub(crate) fn xreadgroup(ctx: &mut CommandContext<'_>) -> CommandResult {
     let (reader, count) = (Arc::new([name.to_vec(), consumer.to_vec()]), count_or_all(count));
     let delivery_from = |stream: StreamView<'_>, key: &[u8], id: &[u8]| {
         let (group, history) = (find_group(Some(stream), [key, name], IN_XREADGROUP)?.1, history_start(id)?);
-        let claim = |ms| Vec::from_iter(claimable(stream, group, ms, now).take(count));
+        let claim = |ms| longest_idle(stream, idle_entries(stream, group, ms, now), count);
         let (reader, claimed) = (Arc::clone(&reader), min_idle.filter(|_| history.is_none()).map(claim));
         let count = count - claimed.as_ref().map_or(0, Vec::len);
         Ok(GroupDelivery { group, reader, history, claimed, count, skips_pending, now, parts: Vec::new() })

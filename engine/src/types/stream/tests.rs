@@ -130,6 +130,22 @@ fn a_read_claims_the_entries_that_are_idle_longest_before_new_ones() {
 }
 
 #[test]
+fn a_read_finds_idle_entries_behind_any_number_of_busy_and_deleted_ones() {
+    let mut console = filled(22_003);
+    let ids = |ids: std::ops::Range<usize>| String::from_iter(ids.map(|id| format!(" {id}")));
+    console.run("xgroup create s g 0");
+    console.run("xreadgroup group g ann streams s >");
+    console.script("wait 10\nxclaim s g ann 0 22001 justid => [\"22001-0\"]\nwait 100");
+    console.run(&format!("xclaim s g ann 0{} justid", ids(1..11_001)));
+    console.run(&format!("xdel s{}", ids(11_001..22_001)));
+    for id in [22_002, 22_003, 22_001] {
+        let claimed = console.run("xreadgroup group g bob claim 50 count 1 streams s >");
+        assert!(claimed.starts_with(&format!(r#"[["s", [["{id}-0""#)), "{claimed}");
+    }
+    console.script("xreadgroup group g bob claim 50 streams s > => (nil array)");
+}
+
+#[test]
 fn a_long_stream_is_small_and_its_groups_leave_nothing_behind() {
     let mut console = filled(1500);
     let size = |console: &mut Console| {
