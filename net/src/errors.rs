@@ -127,7 +127,8 @@ pub enum ErrorCause {
         /// Whether there is room when other clients hold less.
         is_held_by_others: bool,
     },
-    /// A cluster could not serve the command in time. A script may use the plainer codes for its own errors, too.
+    /// A cluster could not serve the command in time, or with a right clock. A script may choose the same words, so
+    /// its errors are [marked](crate::request::RemoteAnswer::OF_SCRIPT).
     Outage,
     /// The code says all that is known.
     Plain,
@@ -152,7 +153,9 @@ impl ErrorCause {
             ErrorCode::OutOfMemory if begins(NO_ROOM) => {
                 ErrorCause::ClientMemory { is_held_by_others: has(HELD_BY_OTHERS) }
             }
-            ErrorCode::Unknown | ErrorCode::ClusterDown | ErrorCode::Overloaded => ErrorCause::Outage,
+            ErrorCode::Unknown | ErrorCode::ClusterDown | ErrorCode::Overloaded | ErrorCode::Clock => {
+                ErrorCause::Outage
+            }
             ErrorCode::Timeout if begins("TIMEOUT the replicas ") => ErrorCause::Outage,
             ErrorCode::TryAgain if begins("TRYAGAIN this core ") || has("; nothing was done") => ErrorCause::Outage,
             _ => ErrorCause::Plain,
@@ -202,6 +205,7 @@ mod tests {
             (NO_ROOM, ErrorCause::ClientMemory { is_held_by_others: false }),
             (&format!("{NO_ROOM} 1 byte, {HELD_BY_OTHERS}"), ErrorCause::ClientMemory { is_held_by_others: true }),
             (crate::session::BEHIND_OUTAGE, ErrorCause::Outage),
+            ("CLOCK the clock of this node", ErrorCause::Outage),
             ("WRONGTYPE wrong type of path value", ErrorCause::Plain),
             ("TRYAGAIN says a script", ErrorCause::Plain),
             ("ERR no; nothing was done", ErrorCause::Plain),

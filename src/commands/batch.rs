@@ -15,6 +15,7 @@ use gridkv_net::budget::Reservation;
 use gridkv_net::frame::OF_PRIMARY;
 use gridkv_net::request::{CallEnd, CallRefusal, RefusalContext, Request, StartObstacle};
 use gridkv_net::ring::ConnId;
+use gridkv_net::session::BEHIND_OUTAGE;
 
 use super::room_wait::RoomWait;
 use super::{coordinated, give};
@@ -47,15 +48,18 @@ async fn run(core: &CoreRc, conn: ConnId, mut caller: Caller, left: &mut &[WorkC
             0 => Vec::new(),
             _ => coordinated::first_of(core, (conn, &caller), &left[..admitted]).await,
         };
+        if replies.iter().any(|(reply, _)| reply.is_outage()) && caller.is_ordered && core.replicated_log().is_some() {
+            replies.resize(left.len(), (error_reply(BEHIND_OUTAGE).into(), Duration::ZERO));
+        }
         // A call cannot run again when later ones have run.
-        let only_reply: &[u8] = if let [(reply, _)] = &replies[..] { reply } else { b"" };
+        let only_reply: &[u8] = if let [(reply, _)] = &replies[..] { &reply.bytes } else { b"" };
         if let Some(pause) = room_wait.pause_after((core, conn), first.spec, only_reply) {
             replies.clear();
             executor::sleep(pause).await;
         }
         for (reply, took) in replies {
             let call = left.split_off_first().expect("each reply has its call");
-            let (shown, end) = (|| super::shown(call.spec, &call.args()), CallEnd::of_reply(&reply));
+            let (shown, end) = (|| super::shown(call.spec, &call.args()), CallEnd::of_reply(&reply.bytes));
             core.state.borrow_mut().accounts().account(caller.sender(), call.spec, &shown, Some(took.into()), end);
             give(core, conn, call.slot, reply);
         }

@@ -12,11 +12,10 @@ use futures_lite::FutureExt;
 use gridkv_engine::command::{AtomicRole, CommandId};
 use gridkv_engine::reply::Reply;
 use gridkv_net::budget::{MemoryNeed, Reservation, Urgency};
-use gridkv_net::request::CallEnd;
 use gridkv_net::request::packed::{Transaction, TransactionStep};
 use gridkv_net::resp::Writer;
 use gridkv_net::ring::ConnId;
-use gridkv_net::session::{BEHIND_OUTAGE, ScriptTry, is_outage};
+use gridkv_net::session::ScriptTry;
 
 use super::{after_panic, audit, messages, scripts};
 use crate::clients::{Caller, WorkCall};
@@ -24,7 +23,7 @@ use crate::coordinate::{self, PlacedWork, RoundResults, WorkRound, failed};
 use crate::cores::{CoreRc, Counted};
 use crate::data::atomic::questions::{MOST_ANSWERS, NodeAnswer, NodeQuestion, TOO_MANY_QUESTIONS};
 use crate::data::atomic::{DeferredCommand, MessageTurn, WorkError, WorkHalt, WorkResult, in_database};
-use crate::data::replies::error_reply;
+use crate::data::replies::{TaskReply, error_reply};
 use crate::executor;
 use crate::users::address::OF_CLUSTER;
 
@@ -36,7 +35,7 @@ pub(super) async fn first_of(
     core: &CoreRc,
     (conn, caller): (ConnId, &Caller),
     calls: &[WorkCall],
-) -> Vec<(Vec<u8>, Duration)> {
+) -> Vec<(TaskReply, Duration)> {
     let most = if core.topology.flushes.is_shared() && !core.topology.owners.spans() { 1 } else { calls.len() };
     let (mut is_refused, mut missing) = (false, BTreeSet::new());
     if core.topology.flushes.is_shared() {
@@ -61,11 +60,6 @@ pub(super) async fn first_of(
         }
         replies.push((finish(core, caller, placed, result).await, took));
     }
-    let has_outage =
-        |(reply, _): &(Vec<u8>, _)| matches!(CallEnd::of_reply(reply), CallEnd::Failed(text) if is_outage(text));
-    if replies.iter().any(has_outage) && caller.is_ordered && core.replicated_log().is_some() {
-        replies.resize(calls.len(), (error_reply(BEHIND_OUTAGE), Duration::ZERO));
-    }
     // Work that has halted behind others is placed again.
     for (call, placed) in calls.iter().zip(&*round).skip(replies.len()) {
         call.tried
@@ -75,26 +69,34 @@ pub(super) async fn first_of(
 }
 
 /// Runs work, and returns its reply.
-pub(super) async fn answer(core: &CoreRc, caller: &Caller, placed: PlacedWork) -> Vec<u8> {
+pub(super) async fn answer(core: &CoreRc, caller: &Caller, placed: PlacedWork) -> TaskReply {
     let round = WorkRound::from([placed]);
     let (result, _) = with_answers(core, caller, &round).await.swap_remove(0);
     finish(core, caller, &round[0], result).await
 }
 
 /// The reply to work that has ended, or is too large to run as one step.
-async fn finish(core: &CoreRc, caller: &Caller, placed: &PlacedWork, result: Result<WorkResult, WorkHalt>) -> Vec<u8> {
+async fn finish(
+    core: &CoreRc,
+    caller: &Caller,
+    placed: &PlacedWork,
+    result: Result<WorkResult, WorkHalt>,
+) -> TaskReply {
     // Only a connection has `writes`; the crate promises one step.
     if matches!(result, Err(WorkHalt::TooLarge))
         && caller.writes.is_some()
         && placed.may_run_in_parts(&core.topology.owners)
         && !core.state.borrow().refuses_parts()
     {
-        return in_parts(core, caller, Transaction::read(&placed.work.packed).expect("this node has packed it")).await;
+        return in_parts(core, caller, Transaction::read(&placed.work.packed).expect("this node has packed it"))
+            .await
+            .into();
     }
     if matches!(&result, Err(WorkHalt::Error(WorkError::Unknown(_)))) {
         messages::on_unknown_result(core, &placed.work.packed);
     }
-    reply_of(core, caller, result, placed.work.is_limited).await
+    let is_of_script = result.is_ok() && !placed.work.is_transaction && !placed.work.sources.is_empty();
+    TaskReply { bytes: reply_of(core, caller, result, placed.work.is_limited).await, is_of_script }
 }
 
 /// Runs the commands of a transaction that has turned out too large for a cluster, each by itself.
@@ -109,7 +111,7 @@ async fn in_parts(core: &CoreRc, caller: &Caller, mut steps: Transaction<'_>) ->
                 let (args, database) = in_database(spec, &args).expect("this node has packed it");
                 let (caller, args) =
                     (Caller { database, ..caller.clone() }, args.iter().map(|arg| arg.to_vec()).collect());
-                let reply = Box::pin(super::answer(core.clone(), caller, spec, args)).await;
+                let reply = Box::pin(super::answer(core.clone(), caller, spec, args)).await.bytes;
                 out.extend(within_budget(core, &mut counted, reply));
             }
         }
@@ -140,7 +142,7 @@ async fn reply_of(core: &CoreRc, caller: &Caller, result: Result<WorkResult, Wor
     for command in deferred {
         let its = match messages::reply_in_turn(core, caller, &command, &turn) {
             Some(reply) => reply,
-            None => Box::pin(super::answer(core.clone(), caller.clone(), command.spec, command.args)).await,
+            None => Box::pin(super::answer(core.clone(), caller.clone(), command.spec, command.args)).await.bytes,
         };
         if let Some(at) = command.at {
             let its = if is_limited { within_budget(core, &mut counted, its) } else { its };
@@ -181,7 +183,7 @@ async fn with_answers(core: &CoreRc, caller: &Caller, round: &WorkRound) -> Roun
 async fn ask_node(core: &CoreRc, caller: &Caller, question: NodeQuestion) -> Arc<NodeAnswer> {
     let caller = Caller { protocol: question.protocol, database: question.database, ..caller.clone() };
     let reply = Box::pin(super::answer(core.clone(), caller, question.spec, question.args.clone()));
-    let reply = AssertUnwindSafe(reply).catch_unwind().await.unwrap_or_else(|_| after_panic(core));
+    let reply = AssertUnwindSafe(reply).catch_unwind().await.map_or_else(|_| after_panic(core), |reply| reply.bytes);
     NodeAnswer::new(question, reply)
 }
 

@@ -134,7 +134,7 @@ use crate::cluster::control::ControlInput;
 use crate::cluster::requests::level_of;
 use crate::coordinate::PlacedWork;
 use crate::cores::CoreRc;
-use crate::data::replies::error_reply;
+use crate::data::replies::{TaskReply, error_reply};
 use crate::error::PANIC_REPLY;
 use crate::metrics::slowlog;
 
@@ -171,24 +171,26 @@ type Answered = Result<(), Refused>;
 
 /// Runs and accounts a command about the node, or coordinated work. Returns exactly one reply in the caller's protocol.
 /// The one argument of an EXEC is its packed transaction.
-pub(crate) async fn answer(core: CoreRc, caller: Caller, spec: &'static Spec, args: Vec<Vec<u8>>) -> Vec<u8> {
-    let (began, mut out) = (Instant::now(), Vec::new());
+pub(crate) async fn answer(core: CoreRc, caller: Caller, spec: &'static Spec, args: Vec<Vec<u8>>) -> TaskReply {
+    let began = Instant::now();
     let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
-    if WorkCall::is_for(spec) {
-        out = coordinated::answer(&core, &caller, PlacedWork::of(&core, &caller, spec, &args)).await;
+    let reply = if WorkCall::is_for(spec) {
+        coordinated::answer(&core, &caller, PlacedWork::of(&core, &caller, spec, &args)).await
     } else {
+        let mut out = Vec::new();
         let result = dispatch(&core, &caller, spec, &args, &mut out).await;
         audit::order(&core, &caller, spec, &args, &result);
         if let Err(refused) = result {
             debug_assert!(out.is_empty(), "a refused command has written nothing");
             out = error_reply(&refused.0);
         }
-    }
+        out.into()
+    };
     // As in Redis, the time for which a client has chosen to wait does not count.
     let took = if is_paced_by_client(spec) { Duration::ZERO } else { began.elapsed() };
     let (shown, took) = (|| shown(spec, &args), Some(took.into()));
-    core.state.borrow_mut().accounts().account(caller.sender(), spec, &shown, took, CallEnd::of_reply(&out));
-    out
+    core.state.borrow_mut().accounts().account(caller.sender(), spec, &shown, took, CallEnd::of_reply(&reply.bytes));
+    reply
 }
 
 /// Whether its client decides how long a command takes.
@@ -202,9 +204,9 @@ fn shown(spec: &Spec, args: &[&[u8]]) -> Vec<Vec<u8>> {
 }
 
 /// Hands an answer to its connection.
-fn give(core: &CoreRc, conn: ConnId, slot: u32, answer: Vec<u8>) {
+fn give(core: &CoreRc, conn: ConnId, slot: u32, answer: impl Into<TaskReply>) {
     if let Some(connections) = &mut *core.connections.borrow_mut() {
-        connections.made(conn, slot, answer);
+        connections.made(conn, slot, answer.into());
     }
     core.kick();
 }

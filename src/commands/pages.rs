@@ -22,7 +22,7 @@ pub(crate) fn answer(core: &CoreRc, question: Question) {
         About::Command { caller, spec, args } => {
             let own = core.clone();
             answer_in_turn(core, conn, slot, async move {
-                let reply = commands::answer(own.clone(), caller, spec, args).await;
+                let reply = commands::answer(own.clone(), caller, spec, args).await.bytes;
                 if !reply.starts_with(b"-") {
                     super::new_rules::await_earlier_requests(&own, spec).await;
                 }

@@ -6,6 +6,7 @@ use gridkv_engine::reply::{LongReply, Reply};
 use gridkv_net::frame::{Batch, Frame, FrameHead, Frames, HAS_REST, ReplyStatus};
 use gridkv_net::request::CallEnd;
 use gridkv_net::resp::{Protocol, Writer};
+use gridkv_net::session::is_outage;
 
 use crate::Error;
 use crate::metrics::Watch;
@@ -20,6 +21,27 @@ pub(crate) fn error_reply(text: &str) -> Vec<u8> {
     let mut reply = Vec::new();
     Writer::new(Protocol::Resp2, &mut reply).error(text);
     reply
+}
+
+/// The reply of a command that a task has run, in RESP.
+#[derive(Clone, Debug)]
+pub(crate) struct TaskReply {
+    pub(crate) bytes: Vec<u8>,
+    /// Whether a script has made it. A script may give its errors any words.
+    pub(crate) is_of_script: bool,
+}
+
+impl TaskReply {
+    /// Whether the cluster could not serve the command.
+    pub(crate) fn is_outage(&self) -> bool {
+        !self.is_of_script && matches!(CallEnd::of_reply(&self.bytes), CallEnd::Failed(text) if is_outage(text))
+    }
+}
+
+impl From<Vec<u8>> for TaskReply {
+    fn from(bytes: Vec<u8>) -> TaskReply {
+        TaskReply { bytes, is_of_script: false }
+    }
 }
 
 /// Receives the reply to one request.

@@ -31,6 +31,7 @@ use crate::data::calls::CallHints;
 use crate::data::flush::{NO_FLUSH, empties};
 use crate::data::pace::SLICE;
 use crate::data::replies::OwnedReply;
+use crate::data::replies::TaskReply;
 use crate::data::run::{CallSender, CoreAccounts, account};
 use crate::data::whole_reply::WholeReply;
 use crate::data::{LOCAL, buffers};
@@ -204,9 +205,29 @@ impl GridKv {
         level: Level,
         spec: &'static Spec,
         words: Vec<Vec<u8>>,
-    ) -> Result<Vec<u8>, Error> {
+    ) -> Result<TaskReply, Error> {
         let caller = Caller::application(level_word(level));
         self.task_on(core, move |core| commands::answer(core.core().clone(), caller, spec, words)).await
+    }
+}
+
+/// The end of a command that its node has served.
+pub(super) enum CommandEnd {
+    Replied(CommandReply),
+    /// The reply of a script, in RESP. It may be an error.
+    OfScript(Vec<u8>),
+}
+
+impl CommandEnd {
+    pub(super) fn into_result(self) -> Result<CommandReply, Error> {
+        match self {
+            CommandEnd::Replied(reply) => Ok(reply),
+            CommandEnd::OfScript(bytes) => CommandReply::read(bytes).map_err(|error| match error {
+                // The script has run, whatever it says.
+                Error::Unknown(text) => Error::Reply(text),
+                error => error,
+            }),
+        }
     }
 }
 
@@ -238,6 +259,11 @@ impl<'a> CommandCall<'a> {
     }
 
     async fn run(self) -> Result<CommandReply, Error> {
+        self.run_to_end().await?.into_result()
+    }
+
+    /// As `run`, but the result of a script stays apart from the errors of its cluster.
+    pub(super) async fn run_to_end(self) -> Result<CommandEnd, Error> {
         self.db.before_reading_at(self.level).await?;
         let words: Vec<&[u8]> = self.words.iter().map(Vec::as_slice).collect();
         let (db, (spec, call), mut list) = (self.db, self.db.admit(&words)?, Vec::new());
@@ -248,7 +274,7 @@ impl<'a> CommandCall<'a> {
                 let request = Request::Command(spec, words, Some(PROTOCOL));
                 match db.hop((owners.owner_of(hash), hash, key), level, &request, CallHints::NONE).await?.0 {
                     OwnedReply { bytes, rest: Some(rest), .. } => with_rest(bytes.into(), *rest).await?,
-                    reply => return CommandReply::of(reply),
+                    reply => return CommandReply::of(reply).map(CommandEnd::Replied),
                 }
             }
             Ok(RequestPlan::Wait) => db.block(spec, words, level).await?,
@@ -273,7 +299,10 @@ impl<'a> CommandCall<'a> {
                 return Err(Error::Reply("ERR an application calls `close`".into()));
             }
             Ok(RequestPlan::Every(_) | RequestPlan::Node | RequestPlan::Coordinated) => {
-                db.in_task(0, self.level, spec, words.iter().map(|word| word.to_vec()).collect()).await?
+                match db.in_task(0, self.level, spec, words.iter().map(|word| word.to_vec()).collect()).await? {
+                    TaskReply { bytes, is_of_script: true } => return Ok(CommandEnd::OfScript(bytes)),
+                    TaskReply { bytes, .. } => bytes,
+                }
             }
             Ok(RequestPlan::Session) => {
                 let name = spec.name.replace('|', " ");
@@ -281,7 +310,7 @@ impl<'a> CommandCall<'a> {
             }
             Err(text) => return Err(db.refuse(Some(spec.id), text)),
         };
-        CommandReply::read(reply)
+        CommandReply::read(reply).map(CommandEnd::Replied)
     }
 
     /// Whether a command for all cores concerns other nodes, too, or keys that move, or must be one step on all.

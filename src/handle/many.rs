@@ -331,7 +331,7 @@ impl CoreHandle {
         let words = vec![b"exec".to_vec(), packer.into_bytes()];
         // A transaction must get to its end even if this future is dropped.
         let reply = spawn_counted(core, async move |core| {
-            commands::answer(core.clone(), Caller::application(0), CommandId::EXEC.spec(), words).await
+            commands::answer(core.clone(), Caller::application(0), CommandId::EXEC.spec(), words).await.bytes
         });
         Ok(values_of(read_exec(&Bytes::from(reply.await.map_err(|_| Error::Closed)?))?))
     }

@@ -315,8 +315,10 @@ impl CallWindow {
         if !sent.is_empty() {
             self.send(batches, sent).await;
         } else if let (CallSlot::Unsent(PipelineCall(PipelineWords::Command(words))), _) = &self.slots[0] {
-            let result = self.db.command_of(words.clone()).await;
-            self.end(0, result, 0);
+            match self.db.command_of(words.clone()).run_to_end().await {
+                Ok(end) => self.keep(0, end.into_result(), 0),
+                Err(error) => self.end(0, Err(error), 0),
+            }
         }
         let ended = self.slots.iter().take_while(|(slot, _)| matches!(slot, CallSlot::Ended(_))).count();
         let results = self.slots.drain(..ended).filter_map(|(slot, bytes)| {
@@ -455,6 +457,11 @@ impl CallWindow {
             let is_ordered = self.way != CallWay::SideBySide && self.db.topology().flushes.is_shared();
             self.is_behind_outage |= is_ordered && is_outage(text.as_bytes()) && !call.only_reads();
         }
+        self.keep(at, result, bytes);
+    }
+
+    /// Ends a call with a result that stops no later one.
+    fn keep(&mut self, at: usize, result: Result<CommandReply, Error>, bytes: usize) {
         let (_, before) = std::mem::replace(&mut self.slots[at], (CallSlot::Ended(result), bytes));
         self.bytes = self.bytes - before + bytes;
     }

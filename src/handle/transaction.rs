@@ -180,7 +180,7 @@ impl TransactionBuilder {
                 }
                 _ => {
                     let home = first.map_or(0, |(core, ..)| core.index());
-                    db.in_task(home, level, CommandId::EXEC.spec(), vec![b"exec".to_vec(), packed]).await?.into()
+                    db.in_task(home, level, CommandId::EXEC.spec(), vec![b"exec".to_vec(), packed]).await?.bytes.into()
                 }
             };
             Ok(TransactionReplies { identity, replies: read_exec(&reply)? })

@@ -1,6 +1,7 @@
 //! A cluster with the sequence: order, replies, limits, and what a failover leaves.
 
-use std::io::Write;
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpStream;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::SystemTime;
@@ -560,6 +561,44 @@ fn no_write_runs_behind_a_command_of_its_pipeline_that_the_cluster_has_failed() 
         until("the next pipeline runs", || {
             send(client, "SET a 2\nSET b 2").iter().all(|it| !it.is_error()).then_some(())
         });
+    }
+}
+
+/// The pipeline is far longer than a node keeps, and the cluster is back after the first error.
+#[test]
+fn a_bulk_load_that_meets_an_outage_leaves_only_its_beginning() {
+    const ITEMS: usize = 20_000;
+    let cluster = Cluster::of_three_with(&["--cluster-timeout", "300ms"]);
+    let sequencer = sequencer_of(&Vec::from_iter(&cluster.nodes));
+    let signal = |signal| (0..3).filter(|at| *at != sequencer).for_each(|at| cluster.nodes[at].signal(signal));
+    let client = &mut cluster.nodes[sequencer].connect();
+    until("the cluster takes writes", || (ask(client, "SET a 0") == Reply::ok()).then_some(()));
+    let socket = TcpStream::connect(cluster.nodes[sequencer].resp).unwrap();
+    let mut replies = BufReader::new(&socket).lines().map_while(Result::ok);
+    let push = |n: usize| format!("RPUSH items {n:0100}\r\n");
+    signal(libc::SIGSTOP);
+    std::thread::scope(|scope| {
+        scope.spawn(|| (&socket).write_all(String::from_iter((0..ITEMS).map(push)).as_bytes()));
+        assert!(replies.next().unwrap().starts_with('-'));
+        signal(libc::SIGCONT);
+        assert!(replies.by_ref().take(ITEMS - 1).all(|reply| reply.starts_with('-')));
+    });
+    until("the cluster takes writes again", || (ask(client, "SET a 1") == Reply::ok()).then_some(()));
+    // The network has held the rest back until now.
+    _ = (&socket).write_all(push(ITEMS).as_bytes());
+    assert_eq!(replies.next(), None);
+    let items = ask(client, "LRANGE items 0 -1");
+    assert!(items.elements().iter().enumerate().all(|(n, item)| text(item).parse() == Ok(n)));
+}
+
+#[test]
+fn the_error_of_a_script_stops_no_write_of_its_pipeline() {
+    let cluster = Cluster::of_three_with(&[]);
+    for (node, code) in cluster.nodes.iter().zip(["UNKNOWN", "CLUSTERDOWN", "CLOCK"]) {
+        let (client, script) = (&mut node.connect(), format!("EVAL return{{err=ARGV[1]}} 1 job {code}\n"));
+        let replies = send(client, &format!("{script}SET a 1\n{script}EVAL redis.call('DEL','a') 1 a\nMSET b 1 c 1"));
+        let failed = Reply::Error(code.into());
+        assert_eq!(replies, [failed.clone(), Reply::ok(), failed, Reply::Null, Reply::ok()]);
     }
 }
 

@@ -262,6 +262,16 @@ fn no_write_of_a_pipeline_runs_behind_one_that_the_cluster_has_failed() {
 }
 
 #[test]
+fn the_error_of_a_script_is_no_outage() {
+    let nodes = three(builder().cores("1").unwrap());
+    for text in ["UNKNOWN job", "CLUSTERDOWN says a script"] {
+        let script = PipelineCall::command(["EVAL", "return redis.error_reply(ARGV[1])", "1", "job", text]);
+        let results = Vec::from_iter(nodes[0].blocking().pipeline([script, PipelineCall::incr(text, 1)]));
+        assert_eq!(results, [Err(Error::Reply(text.into())), Ok(CommandReply::Integer(1))]);
+    }
+}
+
+#[test]
 fn an_awaited_range_shows_one_moment() {
     const COUNT: usize = 1000;
     let (db, items) = (builder().start().unwrap(), names("item", COUNT));

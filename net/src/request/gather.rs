@@ -52,6 +52,9 @@ pub struct RemoteAnswer<'a> {
 }
 
 impl<'a> RemoteAnswer<'a> {
+    /// The number of a reply that a script has made. If it is an error, its words say nothing about the cluster.
+    pub const OF_SCRIPT: i64 = i64::MIN;
+
     /// Whether the client gets an error.
     #[inline]
     pub fn is_error(&self) -> bool {

@@ -115,7 +115,7 @@ impl Session {
         if self.client.is_at_sentinel && !spec.has(Property::OF_SENTINEL) {
             self.refuse(&sentinel::unknown_at_port(spec), back, out);
             return true;
-        } else if self.runs.is_behind_outage && self.stops_behind_outage(spec, back, out) {
+        } else if self.outage.is_behind && self.stops_behind_outage(spec, back, out) {
             return true;
         }
         self.is_unheard

@@ -141,7 +141,7 @@ impl Session {
     fn start_message(&mut self, back: &mut impl Backplane, out: &mut Vec<u8>) {
         let message = self.held.messages.pop_front().expect("the caller has seen it");
         match message.with(|request| self.admit_again(request, back)) {
-            _ if self.runs.is_behind_outage => self.refuse_held(&message, &BEHIND_OUTAGE.into(), back, out),
+            _ if self.outage.is_behind => self.refuse_held(&message, &BEHIND_OUTAGE.into(), back, out),
             Ok(()) => message.with(|request| self.publish_held(message.head.slot, request, back, out)),
             Err(StartObstacle::Refused(refusal)) => self.refuse_held(&message, &refusal, back, out),
             Err(StartObstacle::Paused) => {

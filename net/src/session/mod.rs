@@ -105,6 +105,7 @@ use claims::Claims;
 use held::HeldCommands;
 use input::SessionInput;
 use order::{LogWait, PipelineCourse, SessionOrder};
+use outage::PipelineOutage;
 use replies::{Loudness, ReplyQueue};
 use runs::{PipelineRun, RunHistory};
 use short::{AHEAD, Ahead};
@@ -212,6 +213,7 @@ pub struct Session {
     /// Its run of plain commands, or the buffers for the next one.
     sequenced: Option<Box<PipelineRun>>,
     runs: RunHistory,
+    outage: PipelineOutage,
     transaction: SessionTransaction,
     listening: Listening,
     /// The version of the layout by which its pending requests, queued commands and watched keys are named.
@@ -244,6 +246,7 @@ impl Session {
             held: HeldCommands::default(),
             sequenced: None,
             runs: RunHistory::default(),
+            outage: PipelineOutage::default(),
             transaction: SessionTransaction::default(),
             listening: Listening::default(),
             layout_version: 0,
@@ -407,6 +410,7 @@ impl Session {
         let bytes = if self.input.skipped.is_some() { self.skip(bytes, back, out) } else { bytes };
         self.follow_users(back);
         back.set_level(self.client.level);
+        self.outage.on_input();
         if self.input.buffer.is_empty() && !self.stalled {
             let consumed = self.advance(bytes, back, out);
             if consumed < bytes.len() && !self.closing {
@@ -457,7 +461,7 @@ impl Session {
         }
         if let CallEnd::Failed(text) = answer.end() {
             back.note(SessionNote::Error(text));
-            if is_outage(text) {
+            if answer.aux != RemoteAnswer::OF_SCRIPT && is_outage(text) {
                 self.on_outage(back);
             }
         }
@@ -566,6 +570,6 @@ impl Session {
         self.plain =
             self.login.is_authenticated && self.transaction.multi.is_none() && self.reply_mode == ReplyMode::On;
         self.plain &= !(self.listening.is_any() || self.client.is_at_sentinel || self.is_unheard);
-        self.plain &= !self.runs.is_behind_outage;
+        self.plain &= !self.outage.is_behind;
     }
 }

@@ -5,7 +5,11 @@
 //!   LPUSH queue 7    TRYAGAIN: it would run without the first, or before it
 //! ```
 //!
-//! That holds for the input that has arrived by then. Other errors, such as `WRONGTYPE`, stop nothing, as in Redis.
+//! That holds until the input is used up. A pipeline that was still arriving has no end that a node could see: a pause
+//! in the network looks the same as a client that has read its errors, and tries again. So that connection is closed
+//! then, as if its Redis had died.
+//!
+//! Other errors, such as `WRONGTYPE` and those of scripts, stop nothing, as in Redis.
 
 use gridkv_engine::command::{AtomicRole, Flags, Property, Spec};
 
@@ -16,7 +20,7 @@ use crate::request::ShardSharing;
 /// The error of the writes behind such a command.
 pub const BEHIND_OUTAGE: &str = "TRYAGAIN the cluster has failed an earlier command of this pipeline; nothing was done";
 
-/// Whether an error says that a cluster could not serve a command in time.
+/// Whether an error says that a cluster could not serve a command. Do not ask it of a script's own error.
 pub fn is_outage(error: &[u8]) -> bool {
     ErrorCause::of(error) == ErrorCause::Outage
 }
@@ -28,12 +32,44 @@ fn may_write(spec: &Spec) -> bool {
         || spec.atomic_role() == AtomicRole::Script && !spec.flags.contains(Flags::READONLY)
 }
 
+/// What a session knows of the commands behind such an error.
+#[derive(Debug, Default)]
+pub(super) struct PipelineOutage {
+    /// Whether the cluster has failed a command in front of those in the input.
+    pub(super) is_behind: bool,
+    /// Whether further commands of that pipeline may be on their way.
+    may_have_rest: bool,
+    /// Whether the node has stopped reading the socket since the last input.
+    is_held_back: bool,
+}
+
+impl PipelineOutage {
+    #[inline]
+    pub(super) fn on_input(&mut self) {
+        (self.may_have_rest, self.is_held_back) = (self.is_behind, false);
+    }
+}
+
 impl Session {
+    /// The node stops reading the socket for a while, so the client may have sent more than has arrived.
+    pub fn on_reads_paused(&mut self) {
+        self.outage.is_held_back = true;
+    }
+
     /// A command has got such an error.
     #[cold]
     pub(super) fn on_outage(&mut self, back: &impl CoreFacts) {
         let is_ordered = self.order.way != SessionOrder::PerKey && back.sharing() == ShardSharing::Logged;
-        self.runs.is_behind_outage |= is_ordered && self.input_bytes() > 0;
+        self.outage.is_behind |= is_ordered && self.input_bytes() > 0;
+        self.closing |= is_ordered && self.outage.is_held_back && self.input_bytes() == 0;
+        self.update_plain();
+    }
+
+    /// All input behind that error is answered.
+    #[cold]
+    pub(super) fn end_outage(&mut self) {
+        self.closing |= self.outage.may_have_rest || self.outage.is_held_back;
+        self.outage = PipelineOutage::default();
         self.update_plain();
     }
 
@@ -56,6 +92,6 @@ impl Session {
         self.transaction
             .multi
             .as_ref()
-            .is_some_and(|multi| multi.is_behind_outage || self.runs.is_behind_outage && writes(multi))
+            .is_some_and(|multi| multi.is_behind_outage || self.outage.is_behind && writes(multi))
     }
 }

@@ -102,6 +102,34 @@ fn a_write_waits_for_one_to_another_shard_that_has_left_by_another_way() {
     }
 }
 
+/// The first write of each pipeline gets its error from the test. `rest` arrives before the input is used up.
+#[test]
+fn an_outage_closes_only_a_connection_whose_pipeline_was_still_arriving() {
+    let (first, [begun, rest]) = (encode("SET a 1"), [&b"*3\r\n$3\r\nSET\r\n"[..], b"$1\r\nb\r\n$1\r\n1\r\n"]);
+    for (behind, is_paused, later, refusals, is_closed) in [
+        (&[begun, rest].concat()[..], false, &b""[..], 1, false),
+        (&[begun, rest].concat(), true, b"", 1, true),
+        (begun, false, rest, 1, true),
+        (b"", false, b"", 0, false),
+        (b"", true, b"", 0, true),
+    ] {
+        let (mut cores, mut session, mut out) = (Cores::new(3), Session::new(1, false), Vec::new());
+        (cores.sharing, cores.overtaking, cores.limits.are_pipelines_ordered) = (Logged, Some(1), true);
+        session.feed(&[&first, behind].concat(), &mut cores, &mut out);
+        if is_paused {
+            session.on_reads_paused();
+        }
+        let failure = RemoteAnswer { status: ReplyStatus::Error, aux: 0, bytes: b"CLOCK wrong" };
+        session.answer(0, 0, &failure, &mut cores, &mut out);
+        session.resume(&mut cores, &mut out);
+        if !later.is_empty() {
+            session.feed(later, &mut cores, &mut out);
+        }
+        let expected = format!("-CLOCK wrong\r\n{}", format!("-{BEHIND_OUTAGE}\r\n").repeat(refusals));
+        assert_eq!((String::from_utf8(out).unwrap(), session.is_finished()), (expected, is_closed), "{behind:?}");
+    }
+}
+
 /// GETs of this core run before those of the others are sent, and a limit may end them anywhere.
 #[test]
 fn gets_of_a_pipeline_keep_their_order_wherever_a_limit_ends_them() {

@@ -348,6 +348,9 @@ impl ConnectionTable {
         // The shares of all clients do not fit beside the replies that they wait for.
         let enough = enough || self.budget.is_crowded() && session.input_bytes() > TIGHT_OUTPUT;
         let pause = conn.stalled && (enough || conn.memory.waits_for_others() || session.input_bytes() > most_input);
+        if pause {
+            conn.note_paused_reads();
+        }
         match (conn.paused, pause) {
             (false, true) => port.pause_reads(id),
             (true, false) => port.resume_reads(id),

@@ -100,7 +100,7 @@ impl Connections {
         if bytes.len() >= LONG && live(&mut self.table.conns, id).is_some_and(|conn| conn.session().is_some()) {
             self.answer_in_part(id.to_bits(), slot, &[], LongReply::whole(bytes));
         } else {
-            self.made(id, slot, bytes);
+            self.made(id, slot, bytes.into());
         }
     }
 
@@ -166,7 +166,7 @@ impl Connections {
                 Ok(true) => table.unfinished.push_back(reply),
                 Ok(false) => {
                     (conn.has_long_reply, conn.long_reply_bytes) = (false, 0);
-                    table.on_made(core, reply.conn, reply.slot, error);
+                    table.on_made(core, reply.conn, reply.slot, error.into());
                 }
                 Err(why) => {
                     if let Some(left_out) = table.greedy.due(conn.client.last_active) {

@@ -72,6 +72,7 @@ use crate::data::blocked::is_attempt;
 use crate::data::gate::{Gate, GatedOutput};
 use crate::data::keep::CoreLog;
 use crate::data::pace::TurnPace;
+use crate::data::replies::TaskReply;
 use crate::error::PANIC_REPLY;
 use crate::metrics::seldom::Seldom;
 use crate::users::address::{ClientAddress, ClientLabel};
@@ -224,7 +225,7 @@ impl RequestTimes {
 struct MadeAnswer {
     conn: ConnId,
     slot: u32,
-    bytes: Vec<u8>,
+    reply: TaskReply,
     _counted: Reservation,
 }
 
@@ -398,8 +399,8 @@ impl Connections {
         let has_continued = !self.table.unfinished.is_empty() && self.continue_replies(core);
         let Connections { ring, table, .. } = self;
         let work = has_continued || !table.made.is_empty();
-        while let Some(MadeAnswer { conn, slot, bytes, .. }) = table.made.pop_front() {
-            table.on_made(core, conn, slot, bytes);
+        while let Some(MadeAnswer { conn, slot, reply, .. }) = table.made.pop_front() {
+            table.on_made(core, conn, slot, reply);
         }
         let mut stalled = std::mem::take(&mut table.stalled);
         for conn in stalled.drain(..) {
@@ -509,12 +510,12 @@ impl Connections {
     }
 
     /// Stores the answer to a question, for the next turn.
-    pub(crate) fn made(&mut self, conn: ConnId, slot: u32, bytes: Vec<u8>) {
+    pub(crate) fn made(&mut self, conn: ConnId, slot: u32, reply: TaskReply) {
         let mut counted = Reservation::default();
-        if bytes.len() > FREE_BYTES {
-            self.table.budget.count(&mut counted, bytes.len());
+        if reply.bytes.len() > FREE_BYTES {
+            self.table.budget.count(&mut counted, reply.bytes.len());
         }
-        self.table.made.push_back(MadeAnswer { conn, slot, bytes, _counted: counted });
+        self.table.made.push_back(MadeAnswer { conn, slot, reply, _counted: counted });
     }
 
     /// Passes the first replies of a batch to their sessions, as long as they are usual values for GETs, or short
@@ -689,6 +690,13 @@ fn live(conns: &mut [Option<ClientConnection>], id: ConnId) -> Option<&mut Clien
 type SharedBySessions<'a> = (&'a mut Vec<Question>, &'a mut VecDeque<UnfinishedReply>, &'a Clients, &'a SessionLimits);
 
 impl ClientConnection {
+    /// Call it after each input while reads are paused: the ring still passes on what it has read before.
+    fn note_paused_reads(&mut self) {
+        if let ConnectionKind::Resp(session) = &mut self.kind {
+            session.on_reads_paused();
+        }
+    }
+
     /// Runs code of its session, if it has one. A panic in a request is handled where the request runs. If the session
     /// itself panics, only this connection ends, with an error.
     #[inline(always)]
@@ -870,6 +878,7 @@ impl ConnectionTable {
         mark(&mut self.marked, conn);
         if state.gate.is_congested() && !conn.page {
             port.pause_reads(id);
+            conn.note_paused_reads();
             self.held_back.push(id);
         }
         if conn.stalled || conn.paused {
@@ -965,11 +974,12 @@ impl ConnectionTable {
         mark(&mut self.marked, conn);
     }
 
-    fn on_made(&mut self, core: &CoreParts<'_>, id: ConnId, slot: u32, bytes: Vec<u8>) {
+    fn on_made(&mut self, core: &CoreParts<'_>, id: ConnId, slot: u32, reply: TaskReply) {
         let Some(conn) = live(&mut self.conns, id) else { return };
         match &mut conn.kind {
             ConnectionKind::Resp(_) => {
-                let answer = RemoteAnswer { status: ReplyStatus::Encoded, aux: 0, bytes: &bytes };
+                let aux = if reply.is_of_script { RemoteAnswer::OF_SCRIPT } else { 0 };
+                let answer = RemoteAnswer { status: ReplyStatus::Encoded, aux, bytes: &reply.bytes };
                 let shared = (&mut self.questions, &mut self.unfinished, &*self.clients, &self.limits.usual);
                 conn.with_session(
                     core,
@@ -982,7 +992,7 @@ impl ConnectionTable {
                 );
             }
             ConnectionKind::Http(page) => {
-                conn.out.extend_from_slice(&bytes);
+                conn.out.extend_from_slice(&reply.bytes);
                 page.busy = false;
                 next_page(core, &mut self.questions, id, &conn.client.label.addr, page, &mut conn.out);
             }

@@ -69,7 +69,7 @@ impl PushSink for ConnectionSink<'_> {
     fn confirm(&mut self, conn: u64, slot: u32) {
         if let Some(table) = &mut self.table {
             let conn = ConnId::from_bits(conn);
-            table.made.push_back(MadeAnswer { conn, slot, bytes: Vec::new(), _counted: Reservation::default() });
+            table.made.push_back(MadeAnswer { conn, slot, reply: Vec::new().into(), _counted: Reservation::default() });
         }
     }
 }

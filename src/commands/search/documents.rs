@@ -75,7 +75,7 @@ pub(super) async fn delete_found(call: SearchCall<'_>, index: &NamedIndex, optio
             let mut args = vec![b"DEL".to_vec()];
             let keys = keys.iter().filter_map(|key| if let ReplyValue::Bulk(key) = key { Some(key) } else { None });
             args.extend(keys.map(|key| core.topology.owners.rules().inner(Database::FIRST, key).into_owned()));
-            let reply = Box::pin(crate::commands::answer(core.clone(), call.caller.clone(), del, args)).await;
+            let reply = Box::pin(crate::commands::answer(core.clone(), call.caller.clone(), del, args)).await.bytes;
             if let Some(error) = reply.strip_prefix(b"-") {
                 return Err(String::from_utf8_lossy(error.trim_ascii_end()).into_owned().into());
             }

@@ -138,8 +138,6 @@ pub(super) struct RunHistory {
     refusals: u8,
     /// Whether the next command with keys takes no run.
     pub(super) goes_alone: bool,
-    /// Whether the cluster has failed a command in front of those in the input.
-    pub(super) is_behind_outage: bool,
     /// Most requests of a run, while commands behind long replies are repeated. Most of a longer one would be in vain.
     most_requests: Option<usize>,
     /// While [`Client::commands`](super::Client::commands) is below this, the session reads commands again.
@@ -444,8 +442,8 @@ impl Session {
     #[inline]
     pub(super) fn on_input_done(&mut self) {
         (self.runs.most_requests, self.runs.goes_alone) = (None, false);
-        if std::mem::take(&mut self.runs.is_behind_outage) {
-            self.update_plain();
+        if self.outage.is_behind {
+            self.end_outage();
         }
     }
 }
