@@ -9,7 +9,7 @@ use crate::ids::LogPosition;
 use crate::log::parts::ReplyHead;
 use crate::log::record::{LogRecord, RecordKind};
 use crate::log::testing::TrioWorld;
-use crate::log::wire::{BatchHead, LogSection, ReplyKind};
+use crate::log::wire::{BatchHead, LogSection, LogStanding, ReplyKind, StreamPlace};
 use crate::log::worth::{CopyWorth, ReturnedCopy};
 use crate::outbox::Class;
 use crate::replication::Replication;
@@ -117,6 +117,40 @@ fn a_shard_that_is_full_and_in_a_full_sync_holds_up_no_other_on_its_links() {
             assert_eq!(world.runner.ended - ended, begun, "{kind:?} at {:?} beside shard {stuck}", world.now);
         }
         assert_eq!((world.nodes[0].0.under_way(), world.runner.refused), (held, 0));
+    }
+}
+
+/// A full sync must not wait for a commit that needs it. A replica has begun one at the tail of a returned primary, and
+/// the present primary has that tail without its commit.
+#[test]
+fn a_full_sync_ahead_of_the_new_primary_begins_again() {
+    for (is_syncing, is_ahead) in [(true, true), (true, false), (false, true)] {
+        let mut world = warm_world();
+        begin(&mut world, RequestKind::Blind, 0..1000, |shard| shard == 0);
+        world.turn(0);
+        let (log, mut message) = (&world.nodes[0].0, Vec::new());
+        let (term, copy) = (log.shards[0].term, log.copy(ShardId(0)));
+        let (sure, commit) = (copy.commit, if is_ahead { copy.last } else { copy.commit });
+        let (claim, worth) = (is_syncing.then_some(sure), CopyWorth::Current);
+        let head = BatchHead::aside(NodeNo(1), ShardId(0), 0);
+        let place = StreamPlace::Numbered { first: 0, is_continued: false };
+        BatchHead { echo_round: log.core.links.round(), place, ..head }.write(&mut message);
+        let standing = LogStanding { base: 0, commit, last: commit, claim, sure, worth };
+        LogSection::Standing(standing).write(ShardId(0), term, &mut message);
+
+        let mut aligned = rkyv::util::AlignedVec::new();
+        aligned.extend_from_slice(&message);
+        world.messages = vec![(world.now.mono, 0, NodeNo(2), aligned)];
+        world.turn(0);
+        let mut restarts = 0;
+        for (.., message) in &world.messages {
+            let bytes = &mut &message[..];
+            BatchHead::read(bytes).unwrap();
+            while !bytes.is_empty() {
+                restarts += usize::from(matches!(LogSection::read(bytes).unwrap().2, LogSection::Restart { .. }));
+            }
+        }
+        assert_eq!(restarts, usize::from(is_syncing && is_ahead), "syncing: {is_syncing}, ahead: {is_ahead}");
     }
 }
 
