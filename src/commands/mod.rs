@@ -372,7 +372,7 @@ mod tests {
         let spec = command::resolve(&words).unwrap_or_else(|refusal| panic!("{refusal}"));
         let answered = db.on_core(core, move |handle| async move {
             let caller = Caller::application(0);
-            answer(handle.core().clone(), caller, spec, args).await
+            answer(handle.core().clone(), caller, spec, args).await.bytes
         });
         String::from_utf8(block_on(answered).expect("the node runs")).expect("the replies asked for are text")
     }

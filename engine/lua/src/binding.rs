@@ -32,7 +32,7 @@
 
 #![allow(unsafe_code)]
 
-use std::cell::{Cell, RefCell};
+use std::cell::Cell;
 use std::ffi::{CStr, c_char, c_int, c_void};
 use std::ptr;
 use std::rc::Rc;
@@ -227,15 +227,11 @@ unsafe extern "C-unwind" fn gridkv_lua_must_end(thread: *mut lua_State, collecto
 unsafe extern "C" fn gridkv_lua_print_number(target: *mut u8, number: f64) -> usize {
     /// Luau's `LUAI_MAXNUM2STR`.
     const TARGET_BYTES: usize = 48;
-    thread_local!(static TEXT: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) });
-    TEXT.with_borrow_mut(|text| {
-        text.clear();
-        numbers::write(text, number, numbers::LUA_DIGITS);
-        assert!(text.len() < TARGET_BYTES, "14 digits, a point, two signs and an exponent");
-        // SAFETY: Luau gives a buffer of `TARGET_BYTES` on its own stack.
-        unsafe { ptr::copy_nonoverlapping(text.as_ptr(), target, text.len()) };
-        text.len()
-    })
+    let text = numbers::text(number);
+    assert!(text.len() < TARGET_BYTES, "14 digits, a point, two signs and an exponent");
+    // SAFETY: Luau gives a buffer of `TARGET_BYTES` on its own stack.
+    unsafe { ptr::copy_nonoverlapping(text.as_ptr(), target, text.len()) };
+    text.len()
 }
 
 /// # Safety

@@ -410,7 +410,7 @@ impl Session {
         let bytes = if self.input.skipped.is_some() { self.skip(bytes, back, out) } else { bytes };
         self.follow_users(back);
         back.set_level(self.client.level);
-        self.outage.on_input();
+        self.note_input();
         if self.input.buffer.is_empty() && !self.stalled {
             let consumed = self.advance(bytes, back, out);
             if consumed < bytes.len() && !self.closing {

@@ -5,7 +5,7 @@
 //!   LPUSH queue 7    TRYAGAIN: it would run without the first, or before it
 //! ```
 //!
-//! That holds until the input is used up. A pipeline that was still arriving has no end that a node could see: a pause
+//! That holds until all input is answered. A pipeline that was still arriving has no end that a node could see: a pause
 //! in the network looks the same as a client that has read its errors, and tries again. So that connection is closed
 //! then, as if its Redis had died.
 //!
@@ -14,7 +14,7 @@
 use gridkv_engine::command::{AtomicRole, Flags, Property, Spec};
 
 use super::{CallAccounts, CoreFacts, Multi, Session, SessionOrder};
-use crate::errors::ErrorCause;
+use crate::errors::{ErrorCause, why_discarded};
 use crate::request::ShardSharing;
 
 /// The error of the writes behind such a command.
@@ -22,7 +22,7 @@ pub const BEHIND_OUTAGE: &str = "TRYAGAIN the cluster has failed an earlier comm
 
 /// Whether an error says that a cluster could not serve a command. Do not ask it of a script's own error.
 pub fn is_outage(error: &[u8]) -> bool {
-    ErrorCause::of(error) == ErrorCause::Outage
+    ErrorCause::of(why_discarded(error)) == ErrorCause::Outage
 }
 
 fn may_write(spec: &Spec) -> bool {
@@ -35,19 +35,12 @@ fn may_write(spec: &Spec) -> bool {
 /// What a session knows of the commands behind such an error.
 #[derive(Debug, Default)]
 pub(super) struct PipelineOutage {
-    /// Whether the cluster has failed a command in front of those in the input.
+    /// Whether the cluster has failed a command of this pipeline.
     pub(super) is_behind: bool,
     /// Whether further commands of that pipeline may be on their way.
     may_have_rest: bool,
     /// Whether the node has stopped reading the socket since the last input.
     is_held_back: bool,
-}
-
-impl PipelineOutage {
-    #[inline]
-    pub(super) fn on_input(&mut self) {
-        (self.may_have_rest, self.is_held_back) = (self.is_behind, false);
-    }
 }
 
 impl Session {
@@ -56,18 +49,29 @@ impl Session {
         self.outage.is_held_back = true;
     }
 
+    /// Call it before new input is read.
+    #[inline]
+    pub(super) fn note_input(&mut self) {
+        if self.outage.is_behind {
+            self.end_outage_if_answered();
+            self.outage.may_have_rest = self.outage.is_behind;
+        }
+        self.outage.is_held_back = false;
+    }
+
     /// A command has got such an error.
     #[cold]
     pub(super) fn on_outage(&mut self, back: &impl CoreFacts) {
         let is_ordered = self.order.way != SessionOrder::PerKey && back.sharing() == ShardSharing::Logged;
-        self.outage.is_behind |= is_ordered && self.input_bytes() > 0;
-        self.closing |= is_ordered && self.outage.is_held_back && self.input_bytes() == 0;
+        self.outage.is_behind |= is_ordered;
         self.update_plain();
     }
 
-    /// All input behind that error is answered.
     #[cold]
-    pub(super) fn end_outage(&mut self) {
+    pub(super) fn end_outage_if_answered(&mut self) {
+        if self.input_bytes() > 0 || self.is_waiting() {
+            return;
+        }
         self.closing |= self.outage.may_have_rest || self.outage.is_held_back;
         self.outage = PipelineOutage::default();
         self.update_plain();

@@ -130,6 +130,23 @@ fn an_outage_closes_only_a_connection_whose_pipeline_was_still_arriving() {
     }
 }
 
+/// The transaction has failed, and the read behind it is still under way when the next write arrives.
+#[test]
+fn an_outage_lasts_until_its_pipeline_is_answered() {
+    let (mut cores, mut session, mut out) = (Cores::new(3), Session::new(1, false), Vec::new());
+    (cores.sharing, cores.overtaking, cores.limits.are_pipelines_ordered) = (Logged, Some(1), true);
+    session.feed(&encode("SET a 1\nGET b"), &mut cores, &mut out);
+    let error = crate::request::packed::discarded("CLOCK wrong");
+    let failure = RemoteAnswer { status: ReplyStatus::Error, aux: 0, bytes: error.as_bytes() };
+    session.answer(0, 0, &failure, &mut cores, &mut out);
+    session.resume(&mut cores, &mut out);
+    session.feed(&encode("SET c 1"), &mut cores, &mut out);
+    session.answer(1, 0, &RemoteAnswer { status: ReplyStatus::Nil, aux: 0, bytes: b"" }, &mut cores, &mut out);
+    session.resume(&mut cores, &mut out);
+    assert_eq!(String::from_utf8(out).unwrap(), format!("-{error}\r\n$-1\r\n-{BEHIND_OUTAGE}\r\n"));
+    assert!(session.is_finished());
+}
+
 /// GETs of this core run before those of the others are sent, and a limit may end them anywhere.
 #[test]
 fn gets_of_a_pipeline_keep_their_order_wherever_a_limit_ends_them() {

@@ -390,7 +390,8 @@ pub(crate) fn xreadgroup(ctx: &mut CommandContext<'_>) -> CommandResult {
         let (stream, group) =
             find_group(ctx.store.collection(key, Stream, ctx.now)?.map(StreamView), [key, name], IN_XREADGROUP)?;
         has_work |= history_start(id)?.is_some() || stream.top() > Some(group.last);
-        has_work = has_work || block.and(min_idle).is_some_and(|ms| has_claimable(stream, group, ms, now));
+        let awaited_idle = block.and(min_idle).filter(|_| !has_work && repeated <= MOST_REPEATED);
+        has_work |= awaited_idle.is_some_and(|ms| has_claimable(stream, group, ms, now));
         let is_new = group.consumer(stream, consumer).is_none();
         // Twice is of use: for the pending entries, and for new ones.
         if keys.len() > 2 && *namings.entry(key).and_modify(|times| *times += 1).or_insert(1) > 2 {

@@ -443,7 +443,7 @@ impl Session {
     pub(super) fn on_input_done(&mut self) {
         (self.runs.most_requests, self.runs.goes_alone) = (None, false);
         if self.outage.is_behind {
-            self.end_outage();
+            self.end_outage_if_answered();
         }
     }
 }
