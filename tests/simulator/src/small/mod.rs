@@ -29,7 +29,7 @@ pub struct Story {
 }
 
 /// All stories.
-pub const STORIES: [Story; 8] = {
+pub const STORIES: [Story; 9] = {
     use StoryStep::{Cut, Get, Heal, Incr, Kill, Move, Name, Restart};
     const fn story(
         name: &'static str,
@@ -54,6 +54,13 @@ pub const STORIES: [Story; 8] = {
             3,
             false,
             &[Cut(0), Incr(0), Incr(0), Name(1), Incr(1), Get(0), Heal, Name(0), Get(2)],
+        ),
+        story(
+            "3 replicas, a primary that is named again while it is cut off",
+            3,
+            3,
+            false,
+            &[Incr(0), Cut(0), Incr(0), Name(1), Name(0), Heal, Name(0), Get(1)],
         ),
         story(
             "3 replicas, a read at a deposed primary",
