@@ -31,6 +31,8 @@ use crate::planted::{Bug, Planted};
 pub const LATE_MS: Millis = 50;
 /// The time between two heartbeats.
 pub const NOTICE_MS: Millis = 100;
+/// A core counts as busy until three further heartbeats are missing.
+pub(crate) const BUSY_HOLDS_MS: Millis = 4 * NOTICE_MS;
 /// A core that shows no progress for so long is stuck, unless the operator allows longer work.
 pub const LONGEST_WORK_MS: Millis = 5000;
 /// If the watcher has not looked for longer, its process stood still. That time is not the core's work.

@@ -3,10 +3,11 @@
 //! Everything else in this crate, except `ring/uring/`, is the same on every Unix.
 
 use std::io;
-use std::os::fd::{BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
 #[cfg(target_os = "linux")]
 pub use linux::{adopt_eventfd, eventfd_id};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::time::ClockId;
 pub use this::alarm;
 pub(crate) use this::{
@@ -17,6 +18,17 @@ pub(crate) use this::{
 use linux as this;
 #[cfg(not(target_os = "linux"))]
 use portable as this;
+
+/// What `poll` says of a socket whose peer sends no more.
+#[cfg(target_os = "linux")]
+const PEER_DONE: PollFlags = PollFlags::RDHUP;
+#[cfg(not(target_os = "linux"))]
+const PEER_DONE: PollFlags = PollFlags::HUP;
+
+/// Whether the peer of a socket has closed or reset it.
+pub(crate) fn has_hung_up(socket: &impl AsFd) -> bool {
+    poll(&mut [PollFd::new(socket, PEER_DONE)], Some(&Timespec::default())).is_ok_and(|ready| ready > 0)
+}
 
 /// A monotonic clock that goes on while the machine is suspended.
 #[cfg(target_os = "linux")]

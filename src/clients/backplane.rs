@@ -345,6 +345,7 @@ impl OwnData for CoreBackplane<'_> {
         );
         self.affinity.note_own(1);
         self.rest = terms.rest;
+        self.state.serve_waiters();
         self.rest.is_some()
     }
 
@@ -375,6 +376,7 @@ impl OwnData for CoreBackplane<'_> {
             terms,
             reply,
         );
+        self.state.serve_waiters();
     }
 
     fn watch(&mut self, hash: KeyHash, key: &[u8]) -> WatchedState {
@@ -556,7 +558,9 @@ impl Dispatch for CoreBackplane<'_> {
             true => empties(spec) || client.is_at_core || client.scans_cluster || self.state.settings.scans_cluster(),
             false => {
                 let has_indexes = || self.core.scripts.functions.has_indexes();
-                self.rules().is_changing() || empties(spec) && (self.core.owners.cores() > 1 || has_indexes())
+                let spans_cores = self.core.owners.cores() > 1
+                    && (empties(spec) || !self.rules().is_loose() && (!client.is_at_core || client.scans_cluster));
+                self.rules().is_changing() || spans_cores || empties(spec) && has_indexes()
             }
         }
     }
@@ -685,7 +689,12 @@ impl Listeners for CoreBackplane<'_> {
             return Ok(None);
         }
         self.state.stage_events();
-        self.state.messages.publish(TopicKind::of_command(spec.name), args[1], args[2])
+        let (kind, messages) = (TopicKind::of_command(spec.name), &mut self.state.messages);
+        let receivers = messages.publish(kind, args[1], args[2])?;
+        if receivers.is_some() && !self.state.solo && messages.may_leave_node(kind, args[1]) {
+            messages.relay_for_client(self.client.label.id);
+        }
+        Ok(receivers)
     }
 
     fn track(&mut self, spec: &Spec, args: &[impl AsRef<[u8]>]) {

@@ -49,6 +49,7 @@ pub(crate) struct CoreParts<'a> {
     pub(crate) id: CoreId,
     pub(crate) owners: &'a KeyPlacement,
     pub(crate) lifecycle: &'a Lifecycle,
+    pub(crate) busy: &'a crate::cluster::busy::BusyBoard,
     pub(crate) flushes: &'a Flushes,
     pub(crate) scripts: &'a crate::data::atomic::sources::KnownScripts,
     pub(crate) state: &'a RefCell<CoreState>,

@@ -8,7 +8,7 @@
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwapOption;
 use gridkv_cluster::busy::{BusyNotice, CoreStall};
@@ -20,6 +20,8 @@ use gridkv_net::gossip::{Gossip, GossipSender};
 
 /// The bit of a core's note that says [`CoreStall::Stuck`].
 const STUCK: u64 = 1 << 63;
+/// A process that stands still for so long loses its primaries.
+pub(crate) const STANDSTILL: Duration = Duration::from_millis(500);
 /// A core's delay counts for so long.
 const DELAY_HOLDS_MS: Millis = 1000;
 
@@ -30,9 +32,13 @@ pub(crate) struct BusyBoard {
     /// By core: whether a peer leaves it without an answer.
     held_up: Box<[AtomicBool]>,
     is_first_core_busy: AtomicBool,
+    is_any_core_busy: AtomicBool,
     /// By core: the milliseconds from `epoch` to its last delay, that delay in 16 bits, and a bit for the disk.
     delays: Box<[AtomicU64]>,
     epoch: Instant,
+    /// In milliseconds from `epoch`: when the thread has last run, and when it has last gone on after a standstill.
+    ran_at: AtomicU64,
+    woke_at: AtomicU64,
     long_works: AtomicU32,
     /// Of the first core: its share of a CPU, and until when it counts as having a backlog.
     cpu_percent: AtomicU8,
@@ -54,8 +60,11 @@ impl BusyBoard {
             notes,
             held_up,
             is_first_core_busy,
+            is_any_core_busy: AtomicBool::new(false),
             delays,
             epoch,
+            ran_at: AtomicU64::new(0),
+            woke_at: AtomicU64::new(0),
             long_works,
             cpu_percent,
             backlog_until,
@@ -63,6 +72,29 @@ impl BusyBoard {
             audience,
             seeds,
         }
+    }
+
+    fn ms_until(&self, time: Instant) -> Millis {
+        time.saturating_duration_since(self.epoch).as_millis() as Millis
+    }
+
+    /// The thread runs. It does so with each heartbeat, however busy the cores are.
+    pub(crate) fn note_running(&self, now: Instant) {
+        if self.is_thread_overdue(now) {
+            self.woke_at.store(self.ms_until(now), Ordering::SeqCst);
+        }
+        self.ran_at.store(self.ms_until(now), Ordering::SeqCst);
+    }
+
+    fn is_thread_overdue(&self, now: Instant) -> bool {
+        Duration::from_millis(self.ms_until(now).saturating_sub(self.ran_at.load(Ordering::SeqCst))) >= STANDSTILL
+    }
+
+    /// Whether the whole process has stood still between these times, while other members have gone on.
+    pub(crate) fn has_stood_still(&self, since: Instant, now: Instant) -> bool {
+        // The thread may have noticed the previous standstill a little later than the core.
+        let after = self.ms_until(since + STANDSTILL / 2);
+        self.has_audience() && (self.is_thread_overdue(now) || self.woke_at.load(Ordering::SeqCst) > after)
     }
 
     /// The output of a core has just waited so long for its disk, or the core for a CPU.
@@ -127,6 +159,7 @@ impl BusyBoard {
     /// Tells the other nodes, and later the cores themselves, which cores are late, and by how much more than before.
     pub(crate) fn announce(&self, late: &[(u16, CoreStall, Millis)]) {
         self.is_first_core_busy.store(matches!(late, [(0, CoreStall::Busy, _), ..]), Ordering::Relaxed);
+        self.is_any_core_busy.store(late.iter().any(|&(_, stall, _)| stall == CoreStall::Busy), Ordering::Relaxed);
         for &(core, stall, ms) in late {
             let note = &self.notes[usize::from(core)];
             note.fetch_add(ms, Ordering::Relaxed);
@@ -157,6 +190,10 @@ impl BusyBoard {
     pub(crate) fn take_note(&self, core: usize) -> Option<(CoreStall, Millis)> {
         let note = Some(&self.notes[core]).filter(|note| note.load(Ordering::Relaxed) > 0)?.swap(0, Ordering::Relaxed);
         Some((if note < STUCK { CoreStall::Busy } else { CoreStall::Stuck }, note & !STUCK))
+    }
+
+    pub(crate) fn is_any_core_busy(&self) -> bool {
+        self.is_any_core_busy.load(Ordering::Relaxed)
     }
 
     /// Whether the notices of other nodes lie unread, because the core that reads them is busy.

@@ -36,7 +36,7 @@ use gridkv_net::peer::{LinkEvent, Links, PeerIdentity, Priority, Reason};
 use gridkv_net::trust::ClusterSecret;
 use serde::Serialize;
 
-use crate::clock::unix_ms;
+use crate::clock::{StepGuard, system_us};
 use crate::cluster::backup_calls::{BackupMail, CallEffect};
 use crate::cluster::busy::BusyBoard;
 use crate::cluster::directory::DiskThread;
@@ -224,6 +224,8 @@ pub(crate) struct ControlDriver {
     started: Instant,
     gossip: Gossip,
     busy: Arc<BusyBoard>,
+    /// Set while the cluster has other members. Only the control plane sees the system's clock as it is.
+    step_guard: Option<StepGuard>,
     disk: DiskThread,
     data: Option<PathBuf>,
     /// Messages from this node to itself.
@@ -307,6 +309,7 @@ impl ControlDriver {
             started: Instant::now(),
             gossip,
             busy,
+            step_guard: None,
             disk: opening.disk,
             data: opening.data,
             own: VecDeque::new(),
@@ -339,7 +342,7 @@ impl ControlDriver {
     }
 
     fn now(&self) -> Now {
-        Now { mono: self.started.elapsed().as_millis() as Millis, wall: unix_ms() }
+        Now { mono: self.started.elapsed().as_millis() as Millis, wall: system_us() / 1000 }
     }
 
     /// Reads from the gossip socket, if the event belongs to it.
@@ -702,6 +705,7 @@ impl ControlDriver {
             let is_sole = |placement| is_alone(placement, *me) || !placement.names(*me);
             self.has_sole_copies = map.quorums.n == 1 && map.placements.iter().all(is_sole);
             self.adopting = Some((map.epoch, alone, self.cores));
+            self.step_guard = (map.present().count() > 1).then(StepGuard::new);
             self.held = out.adopt;
         }
         let again = !self.own.is_empty();
@@ -713,6 +717,9 @@ impl ControlDriver {
             self.tell_trouble(lifecycle);
         }
         let alive = out.alive.map(|(alive, isolated)| ControlNews::Alive { alive, isolated });
+        if let (Some(guard), Some((false, _))) = (&self.step_guard, out.quarantined) {
+            guard.accept_clock();
+        }
         let clock = out.quarantined.map(|(quarantined, behind)| ControlNews::Clock { quarantined, behind });
         orders.news.extend(alive.into_iter().chain(clock));
         orders.news.extend(out.hand_over.map(Arc::new).map(ControlNews::HandOver));
@@ -802,6 +809,7 @@ impl ControlDriver {
         if self.held.is_none() || !alone && !flushes.share() {
             return;
         }
+        flushes.set_left_alone(alone);
         orders.news.extend(self.held.take().map(|(map, me)| ControlNews::Map(map, me)));
     }
 

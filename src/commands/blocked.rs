@@ -1,4 +1,5 @@
-//! `CLIENT UNBLOCK`, for a client of any node; `CLIENT PAUSE` and `CLIENT UNPAUSE`, for those of this node.
+//! `CLIENT UNBLOCK`, for a client of any node; `CLIENT PAUSE` and `CLIENT UNPAUSE`, for those of this node, or of all
+//! where the cluster is one server.
 //!
 //! Not here: which commands a pause holds back ([`gridkv_net::session`]).
 
@@ -7,7 +8,8 @@ use std::collections::BTreeSet;
 use gridkv_engine::reply::Reply;
 use gridkv_net::session::PausedCommands;
 
-use crate::commands::inquiries::{Inquiry, ask_about_clients};
+use crate::clients::Caller;
+use crate::commands::inquiries::{Inquiry, PauseOrder, ask_about_clients, is_one_server, order_others};
 use crate::commands::{Answered, SYNTAX, integer, word};
 use crate::cores::CoreRc;
 use crate::cores::gather::each_core;
@@ -51,29 +53,50 @@ pub(super) async fn unblock_here(core: &CoreRc, client: u64, is_error: bool) -> 
 }
 
 /// `CLIENT PAUSE milliseconds [WRITE | ALL]`. A pause that is under way becomes neither shorter nor milder.
-pub(super) async fn pause(core: &CoreRc, args: &[&[u8]], out: &mut dyn Reply) -> Answered {
-    let commands = match args[3..] {
-        [] => PausedCommands::All,
-        [mode] if word(mode, "all") => PausedCommands::All,
-        [mode] if word(mode, "write") => PausedCommands::Writes,
+pub(super) async fn pause(core: &CoreRc, caller: &Caller, args: &[&[u8]], out: &mut dyn Reply) -> Answered {
+    let lets_reads_pass = match args[3..] {
+        [] => false,
+        [mode] if word(mode, "all") => false,
+        [mode] if word(mode, "write") => true,
         [_] => return Err("ERR CLIENT PAUSE mode must be WRITE or ALL".into()),
         _ => return Err(SYNTAX.into()),
     };
     let ms = integer(args[2]).map_err(|_| "ERR timeout is not an integer or out of range")?;
-    let until = after_ms(u64::try_from(ms).map_err(|_| "ERR timeout is negative")?);
-    let begin = move |core: &CoreRc| {
-        let state = &mut *core.state.borrow_mut();
-        let before = state.blocked.pause.unwrap_or(ClientPause { commands, until });
-        state.set_pause(Some(ClientPause { commands: commands.max(before.commands), until: until.max(before.until) }));
-    };
-    each_core(core, begin).await;
-    out.ok();
-    Ok(())
+    let ms = u64::try_from(ms).map_err(|_| "ERR timeout is negative")?;
+    set_pause(core, caller, Some(PauseOrder { ms, lets_reads_pass })).await.map(|()| out.ok())
 }
 
 /// `CLIENT UNPAUSE`
-pub(super) async fn unpause(core: &CoreRc, out: &mut dyn Reply) -> Answered {
-    each_core(core, |core| core.state.borrow_mut().set_pause(None)).await;
-    out.ok();
-    Ok(())
+pub(super) async fn unpause(core: &CoreRc, caller: &Caller, out: &mut dyn Reply) -> Answered {
+    set_pause(core, caller, None).await.map(|()| out.ok())
+}
+
+async fn set_pause(core: &CoreRc, caller: &Caller, order: Option<PauseOrder>) -> Answered {
+    pause_here(core, order).await;
+    if !is_one_server(core, caller) {
+        return Ok(());
+    }
+    match order_others::<bool>(core, Inquiry::Pause(order)).await.1.first() {
+        Some(node) => {
+            Err(format!("UNKNOWN the node {node} does not answer; all others have followed: repeat the command").into())
+        }
+        None => Ok(()),
+    }
+}
+
+/// Begins or ends the pause of this node's clients.
+pub(super) async fn pause_here(core: &CoreRc, order: Option<PauseOrder>) {
+    let wanted = order.map(|PauseOrder { ms, lets_reads_pass }| ClientPause {
+        commands: if lets_reads_pass { PausedCommands::Writes } else { PausedCommands::All },
+        until: after_ms(ms),
+    });
+    let follow = move |core: &CoreRc| {
+        let state = &mut *core.state.borrow_mut();
+        let pause = wanted.map(|new| {
+            let old = state.blocked.pause.unwrap_or(new);
+            ClientPause { commands: new.commands.max(old.commands), until: new.until.max(old.until) }
+        });
+        state.set_pause(pause);
+    };
+    each_core(core, follow).await;
 }

@@ -2,7 +2,8 @@
 //!
 //! Each core returns descriptions of its connections ([`ClientView`]); lines and filters use these copies. Only
 //! [`kill`] touches connections: it asks each core to close some of its own. Other nodes get the filter of
-//! `CLIENT LIST CLUSTER`, of `CLIENT KILL USER` and of either with `ID`, and do the same.
+//! `CLIENT LIST CLUSTER`, of `CLIENT KILL USER` and of either with `ID`, and do the same. Where the cluster is one
+//! server, they get every filter.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -14,7 +15,7 @@ use gridkv_engine::reply::Reply;
 use gridkv_net::line::OneLine;
 
 use crate::clients::{Caller, ClientView};
-use crate::commands::inquiries::{Filter, Inquiry, ask_about_clients, ask_others, silent};
+use crate::commands::inquiries::{Filter, Inquiry, ask_about_clients, ask_others, is_one_server, order_others, silent};
 use crate::commands::{Answered, Refused, SYNTAX, catalog, view, word};
 use crate::cores::CoreRc;
 use crate::cores::gather::{each_core, on_core, pause_moves};
@@ -178,6 +179,14 @@ pub(crate) async fn list(core: &CoreRc, caller: &Caller, args: &[&[u8]], out: &m
         filter.ids.clone().filter(|ids| !caller.is_at_sentinel && ids.len() > text.lines().count())
     {
         text.extend(ask_about_clients::<String>(core, ids, Inquiry::ListClients(filter)).await?);
+    } else if filter.ids.is_none() && is_one_server(core, caller) {
+        let (lists, unheard) = order_others::<String>(core, Inquiry::ListClients(filter)).await;
+        if let Some(node) = unheard.first() {
+            return Err(
+                format!("TRYAGAIN the node {node} does not answer; CLIENT LIST CLUSTER shows the others").into()
+            );
+        }
+        text.extend(lists);
     }
     out.verbatim(&text);
     Ok(())
@@ -228,6 +237,13 @@ pub(crate) async fn kill(core: &CoreRc, caller: &Caller, args: &[&[u8]], out: &m
         killed = answers.iter().map(|(_, count)| count).sum();
         unheard.extend(on_core(core, 0, view::seen).await.flatten().iter().flat_map(|view| silent(view, &answers)));
     }
+    // Clients of two machines may have one address, such as 127.0.0.1:50000.
+    let is_here = filter.addr.is_some() && !lines(core, &filter, |_| {}).await.is_empty();
+    if filter.user.is_none() && filter.ids.is_none() && !is_here && is_one_server(core, caller) {
+        let counts;
+        (counts, unheard) = order_others::<i64>(core, Inquiry::KillClients(filter.clone())).await;
+        killed = counts.iter().sum();
+    }
     killed += kill_here(core, &filter).await;
     if let Some(ids) = filter.ids.clone().filter(|_| killed == 0) {
         killed = ask_about_clients::<i64>(core, ids, Inquiry::KillClients(filter)).await?.iter().sum();
@@ -240,7 +256,7 @@ pub(crate) async fn kill(core: &CoreRc, caller: &Caller, args: &[&[u8]], out: &m
         if catalog::is_shared(core) {
             return Err(format!("UNKNOWN {text}").into());
         }
-        tracing::warn!("CLIENT KILL USER: {text}");
+        tracing::warn!("CLIENT KILL: {text}");
     }
     match (old_form, killed) {
         (true, 0) => return Err("ERR No such client".into()),

@@ -11,13 +11,17 @@ use gridkv_engine::reply::Reply;
 
 use crate::clients::Caller;
 use crate::cluster::catalog::CatalogChange;
-use crate::commands::{Answered, Refused, acl, catalog};
+use crate::commands::inquiries::is_one_server;
+use crate::commands::{Answered, Refused, acl, catalog, word};
 use crate::config::SystemMemory;
 use crate::config::migrations::retired_settings::refuse_retired;
-use crate::config::settings::{Parameter, RedisWord, SettingChange, Settings, advice, check_tuning};
+use crate::config::settings::{MEMORY_OF_ALL, Parameter, RedisWord, SettingChange, Settings, advice, check_tuning};
 use crate::config::table::{SETTINGS, SettingPlace};
 use crate::cores::CoreRc;
 use crate::cores::gather::each_core;
+
+const KEEPS_LIMITS: &str = "ERR the nodes of this cluster were started with a maxmemory, which 0 does not lift: give a \
+    size, or return to those limits with CONFIG SET cluster-maxmemory 0";
 
 /// `CONFIG GET pattern …`.
 pub(crate) fn get(core: &CoreRc, args: &[&[u8]], out: &mut dyn Reply) -> Answered {
@@ -54,11 +58,12 @@ fn matching(patterns: &[&[u8]]) -> Vec<Parameter> {
 
 /// `CONFIG SET name value …`.
 pub(crate) async fn set(core: &CoreRc, caller: &Caller, args: &[&[u8]], out: &mut dyn Reply) -> Answered {
-    let mut changes = changes(&core.state.borrow().settings, &args[2..])?;
+    let pairs = with_own_names(core, caller, &args[2..])?;
+    let mut changes = changes(&core.state.borrow().settings, &pairs)?;
     let is_set = |name: &str| changes.iter().any(|(place, _)| SETTINGS[*place].name == name);
     let (sets_all_memory, sets_memory) = (is_set("cluster_maxmemory"), is_set("maxmemory"));
     if sets_all_memory && is_tiny_limit(&core.state.borrow().settings, &changes) {
-        return Err("ERR cluster-maxmemory must be 0, or at least 1mb: write its unit, as in 4gb".into());
+        return Err("ERR the maxmemory of a cluster must be 0, or at least 1mb: write its unit, as in 4gb".into());
     } else if sets_all_memory && core.clustered && !catalog::is_shared(core) {
         return Err(catalog::orders::NOT_SHARED.into());
     }
@@ -86,6 +91,21 @@ pub(crate) async fn set(core: &CoreRc, caller: &Caller, args: &[&[u8]], out: &mu
     }
     out.ok();
     Ok(())
+}
+
+/// Where the cluster is one server, `maxmemory` stands for the limit of all nodes. `node-maxmemory` is always that of
+/// this one.
+fn with_own_names<'a>(core: &CoreRc, caller: &Caller, pairs: &[&'a [u8]]) -> Result<Vec<&'a [u8]>, Refused> {
+    let (mut pairs, is_for_all) = (pairs.to_vec(), catalog::is_shared(core) && is_one_server(core, caller));
+    for [name, value] in pairs.as_chunks_mut().0 {
+        if is_for_all && word(name, "maxmemory") {
+            if *value == b"0" && core.state.borrow().settings.has_own_memory_limit() {
+                return Err(KEEPS_LIMITS.into());
+            }
+            *name = MEMORY_OF_ALL.as_bytes();
+        }
+    }
+    Ok(pairs)
 }
 
 /// Whether changes give all nodes a limit with which none would start, and which would evict all keys.

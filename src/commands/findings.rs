@@ -44,6 +44,12 @@ async fn finding(core: &CoreRc, about: Inquiry) -> Value {
         Inquiry::Ready => json!(core.topology.lifecycle.is_ready()),
         Inquiry::Candidacy(order) => json!(super::inquiries::candidacy(core, order)),
         Inquiry::Unblock { client, is_error } => json!(blocked::unblock_here(core, client, is_error).await),
+        Inquiry::Pause(order) => {
+            blocked::pause_here(core, order).await;
+            super::new_rules::await_requests_before(core, "client|pause").await;
+            json!(true)
+        }
+        Inquiry::KeyCounts(counters) => json!(super::key_counts::count_here(core, counters).await),
         Inquiry::ToolReports(reports) => json!(tool_reports::take(core, reports).await),
         Inquiry::OpenRedirect(client) => json!(messages::open_redirect_here(core, client).await),
     }

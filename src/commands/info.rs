@@ -129,6 +129,8 @@ pub(crate) struct Host {
     readers: Vec<CoreReaders>,
     /// How often a shard of the cluster has lost data.
     losses: u64,
+    /// The keys of the whole cluster, if this node lacks some.
+    cluster_keys: Option<Vec<KeyCount>>,
 }
 
 /// A core's readers of the change feed, and its hot-key cache.
@@ -199,7 +201,10 @@ pub(crate) async fn info(core: &CoreRc, caller: &Caller, args: &[&[u8]], out: &m
     let transports = transports::gather(core).await;
     let shows_role = wanted.iter().any(|place| SECTIONS[*place].0 == "Replication");
     let master = if shows_role { super::sentinel::other_master(core, caller).await } else { None };
+    let shows_keys = wanted.iter().any(|place| SECTIONS[*place].0 == "Keyspace");
+    let cluster_keys = if shows_keys { super::key_counts::of_cluster(core, caller).await } else { None };
     let host = Host {
+        cluster_keys,
         settings,
         transports,
         readers,
@@ -597,7 +602,8 @@ fn cluster(to: &mut Section<'_>, host: &Host, _: &NodeMetrics, _: &CoreMetrics) 
 
 fn keyspace(to: &mut Section<'_>, host: &Host, node: &NodeMetrics, total: &CoreMetrics) {
     let counted = host.at_core.and_then(|core| node.cores.get(core)).unwrap_or(total);
-    for (number, KeyCount { keys, expiring }) in counted.keys_by_database().enumerate() {
+    let own = || counted.keys_by_database().copied().collect();
+    for (number, KeyCount { keys, expiring }) in host.cluster_keys.clone().unwrap_or_else(own).iter().enumerate() {
         if *keys > 0 {
             to.line(format_args!("db{number}"), format_args!("keys={keys},expires={expiring},avg_ttl=0"));
         }
@@ -679,6 +685,7 @@ mod tests {
             at_core: None,
             transports: None,
             losses: 0,
+            cluster_keys: None,
             readers: vec![CoreReaders { of_feed: 2, blocked: 1, hot: [3, 4, 5], messages: Default::default() }; 2],
         };
         let node = NodeMetrics { cores: vec![core(4), core(6)], uptime: Duration::from_secs(90_000) };

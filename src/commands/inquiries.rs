@@ -11,13 +11,13 @@ use std::time::{Duration, Instant};
 
 use futures_lite::future;
 use gridkv_cluster::ids::NodeNo;
-use gridkv_cluster::map::Member;
+use gridkv_cluster::map::{HIGHEST_VERSION, Member};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::{Refused, view};
-use crate::clients::node_of_client;
+use crate::clients::{Caller, node_of_client};
 use crate::clock::random_seed;
 use crate::cluster::NodeView;
 use crate::cluster::control::ControlDriver;
@@ -83,6 +83,17 @@ pub(super) enum Inquiry {
     Script(String),
     /// To go on with one of its cursors of `FT.AGGREGATE`. The answer is the reply in Base64, or an error.
     Cursor(CursorOrder),
+    /// To pause its clients, or to end that. The answer comes when their earlier requests have ended.
+    Pause(Option<PauseOrder>),
+    /// The keys of each database, in the shards at whose places its own number stands.
+    KeyCounts(Vec<u16>),
+}
+
+/// The arguments of `CLIENT PAUSE`.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct PauseOrder {
+    pub(super) ms: u64,
+    pub(super) lets_reads_pass: bool,
 }
 
 /// What a client wants of a cursor.
@@ -215,6 +226,30 @@ pub(super) async fn ask_others<T: DeserializeOwned + Send + 'static>(
     on_first_core(core, async move |core| ask(core, others(core), &about, PATIENCE).await).await.unwrap_or_default()
 }
 
+/// Whether the cluster is one server to this caller, so that a command about clients concerns those of all nodes.
+pub(super) fn is_one_server(core: &CoreRc, caller: &Caller) -> bool {
+    !(core.state.borrow().settings.config.shows_cluster() || caller.is_at_core || caller.is_at_sentinel)
+        && core
+            .replicated_log()
+            .is_some_and(|log| log.view().map.version >= HIGHEST_VERSION && log.view().map.present().count() > 1)
+}
+
+/// Asks all other members that may answer, from any core. Returns the answers, and the addresses for clients of those
+/// that have given none. A member that is down has no clients.
+pub(super) async fn order_others<T: DeserializeOwned + Send + 'static>(
+    core: &CoreRc,
+    order: Inquiry,
+) -> (Vec<T>, Vec<SocketAddr>) {
+    let work = async move |core: &CoreRc| {
+        let mut members = others(core);
+        let answers = ask::<T>(core, members.clone(), &order, PATIENCE).await;
+        let has_ended = |no| core.cluster_part.borrow().as_ref().is_some_and(|part| part.has_lost(no));
+        members.retain(|member| answers.iter().all(|(it, _)| it.no != member.no) && !has_ended(member.no));
+        (answers.into_iter().map(|(_, answer)| answer).collect(), members.iter().map(|it| it.about.client).collect())
+    };
+    on_first_core(core, work).await.unwrap_or_default()
+}
+
 /// Asks the other members that may have clients with these ids, from any core.
 ///
 /// # Errors
@@ -287,8 +322,12 @@ mod tests {
         let reports = super::ToolReports { backup_made: 1, backup_limit: (2, 3), exports };
         let latest = [ToolReports(reports), Script("a".into()), Cursor(cursor)];
         assert_recorded("inquiries-10.txt", &latest, |about, to| serde_json::to_writer(to, about).unwrap());
+        let of_11 = [Pause(Some(PauseOrder { ms: 3, lets_reads_pass: true })), Pause(None), KeyCounts(vec![1, 0])];
+        assert_recorded("inquiries-11.txt", &of_11, |about, to| serde_json::to_writer(to, about).unwrap());
         assert_each_variant!(
-            inquiries.iter().chain(&later).chain(&latest),
+            inquiries.iter().chain(&later).chain(&latest).chain(&of_11),
+            Pause(_),
+            KeyCounts(_),
             ToolReports(_),
             Script(_),
             Cursor(_),

@@ -48,7 +48,7 @@ pub(super) async fn answer(
     }
     let (kind, channel, body) = (TopicKind::of_command(spec.name), args[1], args[2]);
     if core.state.borrow().messages.late_ticket_of(caller.client.id).is_none() {
-        out.integer(publish(core, kind, channel, body).await? as i64);
+        out.integer(publish_for(core, caller.client.id, (kind, channel, body)).await? as i64);
         return Ok(());
     }
     let name = {
@@ -62,16 +62,39 @@ pub(super) async fn answer(
     Ok(())
 }
 
-/// Publishes as soon as there is room. Returns the number of receivers.
+/// Publishes for the application, as soon as there is room. Returns the number of receivers.
 pub(crate) async fn publish(core: &CoreRc, kind: TopicKind, channel: &[u8], body: &[u8]) -> Result<usize, String> {
+    publish_for(core, 0, (kind, channel, body)).await
+}
+
+/// The same for the client with this id.
+async fn publish_for(core: &CoreRc, client: u64, message: (TopicKind, &[u8], &[u8])) -> Result<usize, String> {
     loop {
-        let sent = core.state.borrow_mut().messages.publish(kind, channel, body)?;
+        let sent = core.state.borrow_mut().messages.publish(message.0, message.1, message.2)?;
         core.kick();
         match sent {
-            Some(receivers) => return Ok(receivers),
+            Some(receivers) => {
+                await_other_nodes(core, client, &[message]).await;
+                return Ok(receivers);
+            }
             None => executor::sleep(PAUSE).await,
         }
     }
+}
+
+/// Keeps the reply of a publisher until the other nodes have these messages. A connection does so by itself.
+async fn await_other_nodes(core: &CoreRc, client: u64, published: &[(TopicKind, &[u8], &[u8])]) {
+    let relayed = {
+        let state = &mut *core.state.borrow_mut();
+        if state.solo || !published.iter().any(|(kind, channel, _)| state.messages.may_leave_node(*kind, channel)) {
+            return;
+        } else if client != 0 {
+            return state.messages.relay_for_client(client);
+        }
+        state.messages.relay_for_task()
+    };
+    core.kick();
+    _ = relayed.await;
 }
 
 /// Publishes the messages of committed work, when the turn of its ticket has come.
@@ -110,9 +133,10 @@ pub(super) async fn publish_in_turn(
         };
         core.kick();
         if part.is_empty() || released.await.is_err() || rest.is_empty() {
-            return;
+            break;
         }
     }
+    await_other_nodes(core, caller.client.id, &all).await;
 }
 
 /// Accounts a deferred `PUBLISH` whose turn has settled it, and returns its reply. `None` for any other command.

@@ -30,7 +30,9 @@
 //! | `messages` | `PUBLISH`, `PUBSUB`, `CLIENT TRACKING` |
 //! | `slow` | `SLOWLOG`, `COMMANDLOG`, `LATENCY`; `metrics/` has their data |
 //! | `memory` | `MEMORY` |
+//! | `key_counts` | `INFO keyspace` of the whole cluster |
 //! | `keys` | `SCAN`, `RANDOMKEY` of this node |
+//! | `all_cores` | its `KEYS` and `DBSIZE` |
 //! | `scans` | these, `KEYS` and `DBSIZE` of the whole cluster |
 //! | `search`, `no_search` | `FT.*`, and what a program without that feature answers |
 //! | `peer_searches` | the tasks that answer the searches of other nodes |
@@ -61,6 +63,7 @@ pub(crate) mod acl;
 mod addresses;
 pub(crate) mod admin;
 mod advice;
+mod all_cores;
 mod audit;
 pub(crate) mod backup_part;
 mod backup_thread;
@@ -87,6 +90,7 @@ pub(crate) mod health;
 pub(crate) mod hot_keys;
 pub(crate) mod info;
 mod inquiries;
+mod key_counts;
 pub(crate) mod keys;
 pub(crate) mod lag;
 pub(crate) mod memory;
@@ -238,8 +242,8 @@ async fn dispatch(core: &CoreRc, caller: &Caller, spec: &'static Spec, args: &[&
         "client|info" => clients::info(core, caller, args, out).await,
         "client|kill" => clients::kill(core, caller, args, out).await,
         "client|unblock" => blocked::unblock(core, args, out).await,
-        "client|pause" => blocked::pause(core, args, out).await,
-        "client|unpause" => blocked::unpause(core, out).await,
+        "client|pause" => blocked::pause(core, caller, args, out).await,
+        "client|unpause" => blocked::unpause(core, caller, out).await,
         "slowlog|get" => slow::get(core, args, out).await,
         "slowlog|len" => slow::len(core, out).await,
         "slowlog|reset" => slow::reset(core, out).await,
@@ -255,6 +259,7 @@ async fn dispatch(core: &CoreRc, caller: &Caller, spec: &'static Spec, args: &[&
         "memory|purge" => memory::purge(core, out).await,
         "scan" if scans::commands::asks_shards(core, caller) => scans::commands::scan(core, caller, args, out).await,
         "randomkey" if scans::covers_cluster(core) => scans::commands::random(core, caller, out).await,
+        "keys" | "dbsize" if all_cores::covers(core, caller) => all_cores::answer(core, caller, spec, args, out).await,
         "keys" => scans::commands::keys(core, caller, args[1], out).await,
         "dbsize" => scans::commands::count(core, caller, out).await,
         "scan" => keys::scan(core, caller, args, out).await,

@@ -21,10 +21,14 @@ const BETWEEN_LOOKS: (Duration, Duration) = (Duration::from_micros(500), Duratio
 
 /// Call it when a client's command has succeeded, and so all cores have its rules.
 pub(super) async fn await_earlier_requests(core: &CoreRc, spec: &Spec) {
-    if !matches!(spec.name, "client|pause" | "acl|setuser" | "acl|deluser" | "acl|load") {
-        return;
+    if matches!(spec.name, "client|pause" | "acl|setuser" | "acl|deluser" | "acl|load") {
+        await_requests_before(core, spec.name).await;
     }
-    let is_pause = spec.name == "client|pause";
+}
+
+/// The same for such a command, also one that another node has got.
+pub(super) async fn await_requests_before(core: &CoreRc, command: &str) {
+    let is_pause = command == "client|pause";
     let look = move |core: &CoreRc| {
         let requests = core.connections.borrow().as_ref().map(|all| all.requests_under_way()).unwrap_or_default();
         // A pop that has not begun to wait, or was woken, may take an element.
@@ -39,7 +43,7 @@ pub(super) async fn await_earlier_requests(core: &CoreRc, spec: &Spec) {
         && !core.stopping()
     {
         if began.elapsed() > LONGEST_WAIT {
-            return tracing::warn!(command = spec.name, "requests from before this command are still under way");
+            return tracing::warn!(command, "requests from before this command are still under way");
         }
         executor::sleep(pause).await;
         pause = BETWEEN_LOOKS.1.min(pause * 2);

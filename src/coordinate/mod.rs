@@ -14,6 +14,7 @@
 //! | `round` | how one core runs several works in a row |
 //! | `alone` | the [`Coordination`] of a node that is alone, within one core |
 //! | `primary` | that of a cluster, within one shard |
+//! | `reply_room` | when work with a long reply may go to its primary |
 //! | `runs` | where a run of the application goes, and how a run within one shard gets to its core |
 //! | `barriers` | how reads at level `one` come to show what a sequencer has answered |
 //! | `copies` | when a core of a cluster answers reads from its own copies |
@@ -33,6 +34,7 @@ mod copies;
 mod detour;
 mod leased;
 mod primary;
+mod reply_room;
 mod round;
 mod runs;
 mod spanning;
@@ -48,7 +50,7 @@ pub(crate) use captures::CaptureReader;
 pub(crate) use detour::Detour;
 pub(crate) use round::{RoundResults, WorkRound, failed};
 pub(crate) use runs::{RunOutcome, carry_runs, first_refusal, run_as_one_step, run_in_order};
-pub(crate) use spanning::{finish_overdue, first_round, flush, flush_cores, layout};
+pub(crate) use spanning::{at_one_moment, finish_overdue, first_round, flush, flush_cores, layout};
 pub(crate) use work::{PlacedWork, source_of};
 
 use crate::cores::CoreRc;

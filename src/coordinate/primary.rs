@@ -12,17 +12,18 @@ use gridkv_cluster::generation::{PieceRefusal, PieceReplies};
 use gridkv_engine::command::Route;
 use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_net::request::MOST_DIRECT_BYTES;
-use gridkv_net::request::packed::{Transaction, fields, joined};
+use gridkv_net::request::packed::{Transaction, discarded, fields, joined};
 
 use super::barriers::{await_copies, copies_may_lag};
 use super::leased::{LeasedWork, is_leased_read};
+use super::reply_room::WorkReplyRoom;
 use super::round::{RoundResults, WorkRound, failed, on_one_core};
-use super::work::{KeySet, PlacedWork, has_lone_sequencer_core, has_sequencer};
+use super::work::{KeySet, PlacedWork, has_lone_sequencer_core, has_sequencer, may_meet_old_primary};
 use super::{Coordination, WorkRetry, copies, spanning};
 use crate::cluster::requests::{LONG_COMMAND, MAX_MESSAGE, ShardOrder, ShareKind, error_in, level_of};
 use crate::cores::CoreRc;
 use crate::cores::gather::on_core;
-use crate::data::atomic::{WorkError, WorkHalt, WorkResult, read_result};
+use crate::data::atomic::{ReplyAllowance, WorkError, WorkHalt, WorkResult, read_result};
 use crate::data::share::ShareRequest;
 
 const LEADERLESS: &str = "ERR a leaderless cluster runs no script that uses keys: switch it to the replicated log with \
@@ -32,6 +33,9 @@ pub(super) struct OnPrimary<'a>(pub(super) &'a CoreRc);
 
 /// For a command like `MSET` that was planned as one step, and would have to run in parts now.
 const NOW_SHARED: &str = "TRYAGAIN the cluster has changed while this command waited; nothing was done";
+
+/// Work whose reply has outgrown its room so often may have any length. Its core has no other long reply under way.
+const MOST_CRAMPINGS: u32 = 3;
 
 impl Coordination for OnPrimary<'_> {
     async fn run(&self, keys: &KeySet, round: &WorkRound) -> Result<RoundResults, WorkRetry> {
@@ -118,8 +122,10 @@ impl OnPrimary<'_> {
         } else if core.state.borrow().settings.is_leaderless {
             return Ok(failed(1, &WorkError::Refused(LEADERLESS.into())));
         }
-        let result = match at_primary(core, hash, placed, placed.work.to_bytes(false)).await {
-            Err(WorkHalt::NoSource) => at_primary(core, hash, placed, placed.work.to_bytes(true)).await,
+        let result = match at_primary(core, hash, placed, placed.work.to_bytes(false, ReplyAllowance::ANY)).await {
+            Err(WorkHalt::NoSource) => {
+                at_primary(core, hash, placed, placed.work.to_bytes(true, ReplyAllowance::ANY)).await
+            }
             result => result,
         };
         match result {
@@ -138,14 +144,21 @@ async fn at_primary_of(
 ) -> Result<RoundResults, WorkRetry> {
     let (began, host) = (Instant::now(), spanning::ShardHost::new(core, level_of(round[0].level), round[0].layout));
     let wider = || WorkRetry::MissingKeys(if kind == ShareKind::Sequenced { keys.with_locks() } else { keys.opened() });
-    let mut results = Vec::new();
-    for has_sources in [false, true] {
-        let works = round.iter().enumerate().map(|(nth, placed)| placed.work.to_bytes(has_sources && nth == 0));
+    let (first, mut has_sources, mut crampings) = (&round[0], false, 0);
+    let usual =
+        if first.work.is_limited && !may_meet_old_primary(core) { ReplyAllowance::SHORT } else { ReplyAllowance::ANY };
+    let mut room = WorkReplyRoom::unreserved(usual);
+    if let Some(bytes) = first.expected_reply().filter(|_| usual != ReplyAllowance::ANY) {
+        room = Box::pin(WorkReplyRoom::take(core, (bytes, false), first.since)).await.unwrap_or(room);
+    }
+    let mut results = loop {
+        let later = round[1..].iter().map(|placed| placed.work.to_bytes(false, usual));
+        let works = std::iter::once(first.work.to_bytes(has_sources, room.allowance)).chain(later);
         let request = ShareRequest::Works(&joined(works)).to_bytes();
         if request.len() >= MAX_MESSAGE {
             return Ok(failed(1, &WorkError::Refused(LONG_COMMAND.into())));
         }
-        results = match host.request(kind, vec![(shard, request)]).await.swap_remove(0) {
+        let results = match host.request(kind, vec![(shard, request)]).await.swap_remove(0) {
             Ok(reply) if kind == ShareKind::Sequenced => match PieceReplies::read(&reply.bytes) {
                 Some(PieceReplies { refused: Some((_, PieceRefusal::Contended)), .. }) => return Err(WorkRetry::Moved),
                 Some(PieceReplies { refused: Some(_), .. }) => return Err(wider()),
@@ -156,8 +169,31 @@ async fn at_primary_of(
             Err(error @ WorkError::Unknown(_)) => return Ok(failed(round.len(), &error)),
             Err(error) => vec![Err(error.into())],
         };
-        if !matches!(results[0], Err(WorkHalt::NoSource)) {
-            break;
+        match results[0] {
+            Err(WorkHalt::NoSource) if !has_sources => has_sources = true,
+            Err(WorkHalt::Cramped(bytes)) if crampings < MOST_CRAMPINGS => {
+                drop(room);
+                crampings += 1;
+                let is_open_ended = crampings == MOST_CRAMPINGS;
+                room = match Box::pin(WorkReplyRoom::take(core, (bytes, is_open_ended), first.since)).await {
+                    Ok(room) => room,
+                    Err(why) if first.work.is_transaction => {
+                        return Ok(failed(1, &WorkError::Refused(discarded(&why))));
+                    }
+                    Err(why) => return Ok(failed(1, &WorkError::Refused(why))),
+                };
+            }
+            _ => break results,
+        }
+    };
+    for (result, placed) in results.iter_mut().zip(&**round) {
+        match result {
+            Ok(result) => {
+                placed.note_reply(result.reply.len());
+                result.counted = std::mem::take(&mut room.reserved);
+            }
+            Err(WorkHalt::Cramped(bytes)) => placed.note_reply(*bytes),
+            Err(_) => {}
         }
     }
     // A work that has halted behind others begins the next round.

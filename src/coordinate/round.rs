@@ -38,6 +38,7 @@ pub(super) fn run_round(state: &mut CoreState, works: &[PlacedWork], reads_copie
         let part = work.part(Runner { now: time_of(*level, runner.now), ..runner }, &budget);
         let mut result = atomic::run(WorkReach::new(work, part, span, messages, tools, answers));
         result.iter_mut().for_each(|result| result.take_turn(state.now, &mut state.messages, state.solo));
+        state.serve_waiters();
         let is_complete = result.as_ref().is_ok_and(|result| result.deferred.is_empty());
         bytes += result.as_ref().map_or(0, |result| result.reply.len());
         let before = std::mem::replace(&mut spent, began.elapsed());

@@ -21,7 +21,7 @@ use crate::clients::Caller;
 use crate::cores::CoreRc;
 use crate::data::atomic::questions::NodeAnswer;
 use crate::data::atomic::sources::{ScriptSource, UNKNOWN_SCRIPT};
-use crate::data::atomic::{AtomicWork, in_database, script};
+use crate::data::atomic::{AtomicWork, ReplyAllowance, in_database, script};
 use crate::data::progress::note_progress;
 use crate::data::replies::error_reply;
 use crate::data::run::whole::writes;
@@ -187,6 +187,7 @@ impl PlacedWork {
             client: caller.client.clone(),
             accounted: 0.into(),
             tracking: caller.tracking,
+            allowance: ReplyAllowance::ANY,
         };
         PlacedWork::without_keys(core, work, caller.level)
     }
@@ -316,12 +317,28 @@ impl PlacedWork {
             && !steps.any(needs_whole)
     }
 
+    /// The length of its reply, if its scripts have had long ones of late.
+    pub(super) fn expected_reply(&self) -> Option<usize> {
+        let bytes = self.work.sources.iter().map(|source| source.reply_bytes.load(Ordering::Relaxed)).max();
+        bytes.filter(|bytes| *bytes > ReplyAllowance::SHORT.bytes())
+    }
+
+    /// A primary has made a reply of so many bytes for it.
+    pub(super) fn note_reply(&self, bytes: usize) {
+        let known = self.expected_reply().unwrap_or(0);
+        // Short replies must not make the cores share a changing word.
+        if known.max(bytes) > ReplyAllowance::SHORT.bytes() {
+            let bytes = bytes.max(known - known / 4);
+            self.work.sources.iter().for_each(|source| source.reply_bytes.store(bytes, Ordering::Relaxed));
+        }
+    }
+
     pub(crate) fn answers(&self) -> MutexGuard<'_, Vec<Arc<NodeAnswer>>> {
         self.answers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn may_meet_old_primary(core: &CoreRc) -> bool {
+pub(super) fn may_meet_old_primary(core: &CoreRc) -> bool {
     core.topology.flushes.is_shared()
         && core.topology.owners.spans()
         && core.replicated_log().is_some_and(|log| log.view().map.version < HIGHEST_VERSION)

@@ -73,6 +73,8 @@ pub(crate) struct Core {
     pub(crate) met: RefCell<Vec<PutOff>>,
     /// The `CoreLines` of the transactions that it coordinates. Only `coordinate`, a layer above, knows that type.
     pub(crate) lines: OnceCell<Box<dyn Any>>,
+    /// The long replies of its coordinated work in a cluster.
+    pub(crate) reply_window: RefCell<crate::cluster::requests::ReplyWindow<futures_channel::oneshot::Sender<()>>>,
     #[cfg(feature = "search")]
     pub(crate) indexes: indexes::CoreIndexes,
     /// Whether the node takes part in a cluster.
@@ -109,9 +111,9 @@ impl Core {
     /// The parts that its connections borrow.
     #[inline]
     pub(crate) fn parts(&self) -> CoreParts<'_> {
-        let Topology { owners, lifecycle, flushes, scripts, .. } = &*self.topology;
+        let Topology { owners, lifecycle, busy, flushes, scripts, .. } = &*self.topology;
         let (state, cluster_part) = (&self.state, &self.cluster_part);
-        CoreParts { id: self.id, owners, lifecycle, flushes, scripts, state, cluster_part }
+        CoreParts { id: self.id, owners, lifecycle, busy, flushes, scripts, state, cluster_part }
     }
 
     /// Whether the core was told to stop.

@@ -169,7 +169,7 @@ impl ColdRequests {
         self.may_hold(store) && self.must_wait(store, hash, request)
             || matches!(request, Request::Command(spec, args, _)
                 if spec.may_be_prepared(args)
-                    && (Spec::needs_name(args) || spec.is_prepared(args, store, now, None) == Some(false)))
+                    && (Spec::needs_name(args) || spec.needs_preparation(args, store, now, None)))
     }
 
     /// A computation has ended, or left its place.

@@ -46,7 +46,7 @@ pub(crate) fn empties(spec: &Spec) -> bool {
     spec.route == Route::Every(Merge::Ok)
 }
 
-/// The state that the cores of a node share to coordinate FLUSHALL.
+/// The state that the cores of a node share to coordinate FLUSHALL, and the end of its cluster's transactions.
 #[derive(Debug)]
 pub(crate) struct Flushes {
     /// Other nodes hold copies, or it is not yet known that none do.
@@ -55,12 +55,33 @@ pub(crate) struct Flushes {
     copied: AtomicBool,
     /// Cores that still have to be emptied.
     parts: AtomicUsize,
+    /// Whether the newest map leaves the node alone, and how many transactions over shards it still coordinates.
+    is_left_alone: AtomicBool,
+    spanning: AtomicUsize,
 }
 
 impl Flushes {
     /// For a node that has no map yet.
     pub(crate) fn new(clustered: bool) -> Flushes {
-        Flushes { shared: AtomicBool::new(clustered), copied: AtomicBool::new(clustered), parts: AtomicUsize::new(0) }
+        let (parts, is_left_alone, spanning) = Default::default();
+        Flushes { shared: clustered.into(), copied: clustered.into(), parts, is_left_alone, spanning }
+    }
+
+    /// Call it before the cores get a map.
+    pub(crate) fn set_left_alone(&self, is_alone: bool) {
+        self.is_left_alone.store(is_alone, Ordering::SeqCst);
+    }
+
+    /// Whether a transaction over shards may begin. No core becomes solo, and leaves its steps unanswered, until the
+    /// result is dropped.
+    pub(crate) fn begin_spanning(&self) -> Option<FlushPart<'_>> {
+        self.spanning.fetch_add(1, Ordering::SeqCst);
+        Some(FlushPart(&self.spanning)).filter(|_| !self.is_left_alone.load(Ordering::SeqCst))
+    }
+
+    /// Whether such a transaction from before is still under way.
+    pub(crate) fn awaits_spanning(&self) -> bool {
+        self.is_left_alone.load(Ordering::SeqCst) && self.spanning.load(Ordering::SeqCst) > 0
     }
 
     /// Whether this number of cores may be emptied now. If so, each of them must call [`Flushes::part`].
@@ -82,7 +103,7 @@ impl Flushes {
 
     /// Marks a core's part, which ends when the result is dropped.
     pub(crate) fn part(&self) -> FlushPart<'_> {
-        FlushPart(self)
+        FlushPart(&self.parts)
     }
 
     /// Forbids any further FLUSHALL. Returns false while an earlier one still runs.
@@ -110,13 +131,13 @@ impl Flushes {
     }
 }
 
-/// One core's part of a FLUSHALL.
+/// One core's part of a FLUSHALL, or other work that a change of the map waits for.
 #[derive(Debug)]
-pub(crate) struct FlushPart<'a>(&'a Flushes);
+pub(crate) struct FlushPart<'a>(&'a AtomicUsize);
 
 impl Drop for FlushPart<'_> {
     fn drop(&mut self) {
-        self.0.parts.fetch_sub(1, Ordering::SeqCst);
+        self.0.fetch_sub(1, Ordering::SeqCst);
     }
 }
 

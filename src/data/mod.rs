@@ -275,6 +275,10 @@ impl CoreState {
             let mut serving = Serving { pace: Some(pace), ..self.serving(Some(from)) };
             let left = serve::batch(&mut serving, requests, mark, REPLIES_PER_TURN, &mut replies);
             *self.mesh.replies(from) = replies;
+            if self.serve_waiters() {
+                mark = left?;
+                continue;
+            }
             mark = self.serve_scripts(from, (requests, left?), pace)?;
             if mark.at == left?.at {
                 return left;
@@ -401,7 +405,7 @@ impl CoreState {
             || self.cold.has_work()
             || self.blocked.has_work(&self.store)
             || self.has_messages()
-            || self.store.is_preparing()
+            || self.store.is_preparing() && self.store.has_work_ahead()
             || self.siblings.taken.iter().any(|batch| !self.mesh.is_gated(batch.from, safe))
     }
 

@@ -43,6 +43,14 @@ pub(crate) struct Serving<'a> {
 const SHORT_REPLY: usize = 256;
 
 impl Serving<'_> {
+    /// Whether waiting clients must be [served](super::CoreState::serve_waiters) before the next request of a sibling.
+    #[inline]
+    fn has_waiters(&self) -> bool {
+        self.runner.store.observers().has_awaited_changes(gridkv_engine::store::KeyListener::Here)
+            && self.pace.is_some()
+            && matches!(self.runner.role, super::run::StoreRole::Own { solo: true, .. })
+    }
+
     /// Whether the frames have waited for the disk. Later requests may have been served, so they cannot be returned.
     fn have_waited(&self) -> bool {
         self.cold.is_none()
@@ -193,7 +201,7 @@ pub(crate) fn is_script(frame: &Frame<'_>) -> bool {
 }
 
 /// Answers `requests` from `mark` on, in order, into `replies`. If the replies reach `stop_at` bytes, the time is
-/// over, or a sibling's script comes, returns the position of the first request not served.
+/// over, or a sibling's script or a waiting client comes, returns the position of the first request not served.
 pub(crate) fn batch(
     serving: &mut Serving<'_>,
     requests: &Batch,
@@ -237,7 +245,7 @@ pub(crate) fn batch(
             window.iter().for_each(|frame| serving.runner.store.entries().prefetch_entry(KeyHash(frame.head.hash)));
         }
         for frame in &window {
-            if replies.bytes().len() >= stop_at || serving.is_out_of_time(frame) {
+            if replies.bytes().len() >= stop_at || serving.has_waiters() || serving.is_out_of_time(frame) {
                 return Some(Mark { at: frame.at(), keys: 0 });
             }
             if frame.payload.len() > Spec::SHORT_PAYLOAD {

@@ -320,8 +320,10 @@ impl<'a> CommandCall<'a> {
             true => Ok(empties(spec) || self.db.call(0, covers_cluster).await?),
             false => {
                 let topology = self.db.topology();
-                let is_more = || self.db.cores() > 1 || topology.scripts.functions.has_indexes();
-                Ok(topology.owners.rules().is_changing() || empties(spec) && is_more())
+                let spans_cores = self.db.cores() > 1 && (empties(spec) || !topology.owners.together.is_loose());
+                Ok(topology.owners.rules().is_changing()
+                    || spans_cores
+                    || empties(spec) && topology.scripts.functions.has_indexes())
             }
         }
     }

@@ -66,6 +66,14 @@ struct BrokerRound {
     asker: Option<(Neighbour, u64)>,
 }
 
+/// The members that were asked in a round whether they have their messages, and when that round is overdue.
+#[derive(Debug)]
+pub(super) struct AskedMembers {
+    round: u64,
+    ends_at: Millis,
+    members: Vec<Neighbour>,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Broker {
     pub(super) topics: Topics,
@@ -87,6 +95,8 @@ pub(super) struct Broker {
     pub(super) heard_functions: Vec<Vec<u8>>,
     /// Set when messages of another node may have been missed.
     pub(super) has_gap: bool,
+    /// Set when a former primary has failed before its last keyspace events were known to be here.
+    pub(super) has_lost_events: bool,
     /// Where the present message goes; kept for its memory.
     targets: Vec<Neighbour>,
 }
@@ -189,7 +199,8 @@ impl Broker {
 
     pub(super) fn on_members(&mut self, now: Millis, me: u16, others: &BTreeSet<u16>) {
         self.me = me;
-        self.members.retain(|member, _| matches!(member, Neighbour::Node(no) if others.contains(no)));
+        let gone = self.members.extract_if(.., |node, _| !matches!(node, Neighbour::Node(no) if others.contains(no)));
+        self.has_lost_events |= gone.filter(|(_, member)| member.may_owe_events()).count() > 0;
         for node in others.iter().copied().map(Neighbour::Node) {
             if let Entry::Vacant(entry) = self.members.entry(node) {
                 entry.insert(MemberMail::new(now));
@@ -239,6 +250,7 @@ impl Broker {
         let mut notices = Vec::new();
         for (&node, member) in &mut self.members {
             member.limit_wait(now, most_kept / awaited.max(1));
+            self.has_lost_events |= member.take_lost_events();
             if let Some(round) = member.due_question(now, &mut self.last_round) {
                 self.neighbours.entry(node).and_modify(|state| state.send(node, BrokerMessage::Ask(round)));
             }
@@ -270,6 +282,20 @@ impl Broker {
         self.tell(asker.map(|(asker, _)| asker), BrokerMessage::Ask(self.last_round));
         self.rounds.push(BrokerRound { number: self.last_round, ends_at: now + ROUND_MS, asker });
         self.last_round
+    }
+
+    /// Asks the members that have not confirmed all their messages.
+    pub(super) fn ask_about_messages(&mut self, now: Millis) -> AskedMembers {
+        let members = Vec::from_iter(self.members.iter().filter(|(_, it)| it.has_unconfirmed()).map(|(node, _)| *node));
+        self.last_round += 1;
+        members.iter().for_each(|node| self.send(*node, BrokerMessage::Ask(self.last_round)));
+        AskedMembers { round: self.last_round, ends_at: now + ROUND_MS, members }
+    }
+
+    /// Whether all of them have answered that still can.
+    pub(super) fn has_heard(&self, now: Millis, asked: &AskedMembers) -> bool {
+        let mut states = asked.members.iter().filter_map(|node| self.neighbours.get(node));
+        now >= asked.ends_at || !states.any(|it| !it.has_left && it.answered.is_some_and(|last| last < asked.round))
     }
 
     /// Ends the rounds that are answered or overdue. Returns whether others remain.

@@ -76,6 +76,9 @@ pub(super) enum BrokerMessage<'a> {
     GapNoted(u64),
     /// A primary on the sending core has given this name to the messages of this tally.
     Expect(TicketName, &'a [u8]),
+    /// Answer when the other nodes have my earlier messages; see [`relays`](super::relays). Only a first core gets it.
+    Relay(u64),
+    Relayed(u64),
     /// A mark for these cores, each of which has two bytes.
     Part(PartMark, &'a [u8]),
 }
@@ -112,6 +115,8 @@ impl<'a> BrokerMessage<'a> {
             BrokerMessage::Gap { number, tally } => (16, 0, number, b"", tally),
             BrokerMessage::GapNoted(number) => (17, 0, number, b"", b""),
             BrokerMessage::Expect(name, tally) => (18, 0, name.number, origin, tally),
+            BrokerMessage::Relay(number) => (20, 0, number, b"", b""),
+            BrokerMessage::Relayed(number) => (21, 0, number, b"", b""),
             BrokerMessage::Part(PartMark { number, parts, place }, cores) => {
                 of_part[..2].copy_from_slice(&parts.to_le_bytes());
                 of_part[2..].copy_from_slice(&place.unwrap_or(0).to_le_bytes());
@@ -164,6 +169,8 @@ impl<'a> BrokerMessage<'a> {
                 let body = &mut { body };
                 BrokerMessage::Part(PartMark { number, parts: take_u16(body)?, place: take_u64(body) }, name)
             }
+            20 => BrokerMessage::Relay(number),
+            21 => BrokerMessage::Relayed(number),
             _ => return None,
         })
     }
@@ -179,6 +186,8 @@ impl<'a> BrokerMessage<'a> {
             BrokerMessage::Gap { .. }
             | BrokerMessage::GapNoted(_)
             | BrokerMessage::Expect(..)
+            | BrokerMessage::Relay(_)
+            | BrokerMessage::Relayed(_)
             | BrokerMessage::Part(..) => false,
             _ => true,
         }
@@ -227,7 +236,8 @@ mod tests {
         let of_gaps =
             [Late(name), WantAll(true), Farewell, carried, Gap { number: 3, tally }, GapNoted(4), Expect(name, tally)];
         assert_recorded("letters-10.txt", &of_gaps, |broker_message, to| broker_message.write(to));
-        let of_cores = [Some(3), None].map(|place| Part(PartMark { number: 1, parts: 2, place }, b"\x04\0"));
+        let part = |place| Part(PartMark { number: 1, parts: 2, place }, b"\x04\0");
+        let of_cores = [part(Some(3)), part(None), Relay(5), Relayed(6)];
         for broker_message in later.into_iter().chain(of_gaps).chain(of_cores) {
             let mut bytes = Vec::new();
             broker_message.write(&mut bytes);
@@ -254,6 +264,8 @@ mod tests {
             Gap { .. },
             GapNoted(_),
             Expect(..),
+            Relay(_),
+            Relayed(_),
             Part(..),
         );
         assert_recorded("letters-7.txt", &broker_messages, |broker_message, to| {

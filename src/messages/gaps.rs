@@ -6,6 +6,7 @@
 //! | a core of any node that could not publish a message | that channel |
 //! | a primary's node that has `expected` a ticket in vain | the channels of that ticket |
 //! | its own lack of room for another node's message | that channel |
+//! | a primary that is replaced before it has published the events of its writes, or has no room for them | keyspace events |
 //! | its node's new incarnation, or long isolation: no notice can come | all channels |
 //!
 //! Not here: which messages another member lacks (`members`), and the caches of clients (`tracking`).
@@ -17,12 +18,16 @@ use gridkv_engine::Millis;
 
 use super::broker_message::BrokerMessage;
 use super::expected::ExpectedTickets;
+use super::members::MemberMail;
 use super::tally::{ChannelTally, TallyEntry};
 use super::topics::{Neighbour, Subscriber, TopicKind};
 use super::{CoreMessages, PushSink};
 
 /// For how long the links of an isolated node are down before it gives its subscribers up.
 const ISOLATED_MS: Millis = 5000;
+
+/// All channels of keyspace events.
+const EVENTS: TallyEntry<'_> = TallyEntry { kind: TopicKind::Channel, name: b"__key", is_prefix: true, messages: 0 };
 
 /// The gaps that a core has found and not told yet.
 #[derive(Debug, Default)]
@@ -48,6 +53,20 @@ impl CoreMessages {
             self.gaps.everywhere.note(kind, channel, 0);
             (self.dropped, self.is_due) = (self.dropped + 1, true);
         }
+    }
+
+    /// This core will never publish the events of some writes that may be committed.
+    pub(crate) fn lose_events(&mut self) {
+        self.gaps.everywhere.add(EVENTS);
+        self.is_due = true;
+    }
+
+    /// Tells the first core that another member has lost a primary while keyspace events were on. Call it before that
+    /// member leaves.
+    pub(crate) fn on_deposed(&mut self, node: u16) {
+        self.broker.members.entry(Neighbour::Node(node)).and_modify(MemberMail::on_deposed);
+        self.broker.doubt(Neighbour::Node(node));
+        self.is_due = true;
     }
 
     /// Work has run here under this name, and another node may have to publish its messages.
@@ -100,6 +119,10 @@ impl CoreMessages {
                 self.dropped += if entry.concerned(self.topics()).is_empty() { 0 } else { entry.messages };
                 self.gaps.everywhere.add(TallyEntry { messages: 0, ..entry });
             }
+        }
+        if std::mem::take(&mut self.broker.has_lost_events) {
+            self.dropped += u64::from(self.is_missed_here(EVENTS));
+            self.gaps.here.add(EVENTS);
         }
         if let Some(tally) = self.gaps.everywhere.take_bytes() {
             match self.here {

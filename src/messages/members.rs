@@ -8,7 +8,8 @@
 //!
 //! While its subscriptions are unknown, a member counts as a subscriber of all channels. Its messages are then kept for
 //! its first link, sent, or lost. Those that it has not confirmed when a link ends are lost, too. A *notice* tells it
-//! their channels, and is repeated until it answers. A dead node never gets one, so its death disconnects nobody.
+//! their channels, and is repeated until it answers. A dead node never gets one. Its death disconnects only the
+//! subscribers of keyspace events, if it has had primaries.
 //!
 //! Not here: sending (`broker`), and what a node does with a notice (`gaps`).
 
@@ -74,6 +75,8 @@ pub(super) struct MemberMail {
     heard_notice: u64,
     /// When it may not know yet that the link has ended.
     unaware: Range<Millis>,
+    /// It has lost a primary while keyspace events were on, and has not answered since.
+    is_deposed: bool,
 }
 
 impl MemberMail {
@@ -89,6 +92,7 @@ impl MemberMail {
             failed_ways: 0,
             heard_notice: 0,
             unaware: 0..0,
+            is_deposed: false,
         }
     }
 
@@ -113,6 +117,21 @@ impl MemberMail {
         } else {
             None
         }
+    }
+
+    /// Another node has got one of its primaries. A new doubt must follow.
+    pub(super) fn on_deposed(&mut self) {
+        self.is_deposed = !matches!(self.contact, MemberContact::Left);
+    }
+
+    /// Whether the events of its last writes as a primary may not have come yet.
+    pub(super) fn may_owe_events(&self) -> bool {
+        self.is_deposed
+    }
+
+    /// Whether those will not come any more. True only once.
+    pub(super) fn take_lost_events(&mut self) -> bool {
+        self.broken_since().is_some() && std::mem::take(&mut self.is_deposed)
     }
 
     /// Whether messages are on their way to it.
@@ -170,7 +189,7 @@ impl MemberMail {
         if let MemberContact::Linked { doubt } = &mut self.contact
             && doubt.take_if(|asked| *asked <= round).is_some()
         {
-            self.unaware = 0..0;
+            (self.unaware, self.is_deposed) = (0..0, false);
         }
     }
 

@@ -25,6 +25,7 @@ mod notifications;
 mod own_requests;
 pub(crate) mod post;
 mod recent_changes;
+mod relays;
 pub(crate) mod room;
 pub(crate) mod stream;
 mod subscriptions;
@@ -79,6 +80,7 @@ pub(crate) struct CoreMessages {
     tickets: TicketDesk,
     merge: EventMerge,
     gaps: FoundGaps,
+    relays: relays::MessageRelays,
     is_clustered: bool,
     /// Set until a starting node has the settings of its cluster.
     early_events: Option<EarlyEvents>,
@@ -126,6 +128,7 @@ impl CoreMessages {
             tickets: TicketDesk::default(),
             merge: EventMerge::default(),
             gaps: FoundGaps::default(),
+            relays: relays::MessageRelays::default(),
             is_clustered,
             early_events: is_clustered.then(EarlyEvents::default),
             has_said_farewell: false,
@@ -335,6 +338,7 @@ impl CoreMessages {
         self.attend_trackers(now, sink);
         self.show_subscribers();
         let mut has_worked = false;
+        self.stage_relay();
         loop {
             if !self.staged.is_empty() {
                 (self.queued_bytes, self.staged_output) = (self.queued_bytes + self.staged.len(), 0);
@@ -345,9 +349,12 @@ impl CoreMessages {
             (self.queued_bytes, has_worked) = (self.queued_bytes - broker_messages.len(), true);
             self.on_broker_messages(now, None, &broker_messages, sink);
         }
-        let (has_tickets, has_rounds) = (self.attend_tickets(now, sink), self.attend_rounds(now, sink));
-        let has_doubts =
-            self.is_clustered && self.attend_gaps(now, sink) | self.broker.attend_members(now, self.room().message);
+        let (has_tickets, has_rounds) =
+            (self.attend_tickets(now, sink), self.attend_rounds(now, sink) | self.attend_relays(now));
+        let has_doubts = self.is_clustered
+            && self.attend_gaps(now, sink)
+                | self.broker.attend_members(now, self.room().message)
+                | self.broker.has_lost_events;
         self.hand_over();
         if self.report_released(now) {
             self.hand_over();
@@ -408,6 +415,8 @@ impl CoreMessages {
                 self.encoded = buffer;
             }
             BrokerMessage::Part(mark, cores) => self.on_part_mark(from, mark, cores, sink),
+            BrokerMessage::Relay(number) => self.on_relay(now, from, number),
+            BrokerMessage::Relayed(number) => self.on_relayed(number),
             BrokerMessage::EndStream(id) => self.leave(Subscriber::Stream(id)),
             BrokerMessage::Expect(name, tally) => self.gaps.expected.expect(now, name, tally),
             BrokerMessage::Farewell => {

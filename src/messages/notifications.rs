@@ -30,6 +30,9 @@ impl CoreMessages {
 
     pub(crate) fn on_events(&mut self, taken: TakenEvents, chosen: KeyspaceEvents) {
         self.dropped += taken.dropped;
+        if taken.dropped > 0 && chosen.is_on() && self.is_clustered {
+            self.lose_events();
+        }
         if self.early_events.is_none() {
             self.notify(&taken.events, chosen);
         }

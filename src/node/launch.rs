@@ -290,6 +290,7 @@ fn build(mut start: CoreStart, ring: Option<Ring>) -> Result<Rc<Core>, Error> {
         control: RefCell::new(control),
         keys_by_owner: RefCell::default(),
         lines: Default::default(),
+        reply_window: Default::default(),
         met: RefCell::default(),
         clustered,
         visits: Cell::new(0),

@@ -108,8 +108,7 @@ impl Core {
             work = true;
         }
         if self.state.borrow().store.is_preparing() {
-            self.prepare_writes();
-            work = true;
+            work |= self.prepare_writes();
         }
         if self.state.borrow().may_hold_requests() {
             work |= self.serve_cold();
@@ -233,17 +232,20 @@ impl Core {
         }
     }
 
-    /// Computes long writes for a slice, and tells the requests that wait for them.
+    /// Computes long writes for a slice, and tells the requests that wait for them. Returns whether there was work.
     #[inline(never)]
-    fn prepare_writes(&self) {
+    fn prepare_writes(&self) -> bool {
         let (state, until) = (&mut *self.state.borrow_mut(), Instant::now() + LONG_WORK_SLICE);
+        let mut has_worked = state.store.has_work_ahead();
         // A command that panics does so again when it runs, and gets its error then.
         let _ =
             catch_unwind(AssertUnwindSafe(|| while state.store.step_prepared(state.now) && Instant::now() < until {}));
         for shard in state.store.take_unblocked() {
             state.cold.on_prepared();
             self.cluster_part.borrow_mut().iter_mut().for_each(|part| part.on_prepared(shard));
+            has_worked = true;
         }
+        has_worked
     }
 
     /// Has the kernel read values from disk, and meanwhile runs the requests whose values have come.
@@ -293,6 +295,7 @@ impl Core {
                 let mut serving = Serving { cold: None, ..state.serving(from) };
                 serve::batch(&mut serving, &request.requests, Mark::default(), usize::MAX, &mut replies);
                 state.cold.done(&mut state.store, id, &request);
+                state.serve_waiters();
                 buffers::keep(request.requests);
                 (request.way, replies)
             };

@@ -190,15 +190,15 @@ pub(crate) fn turn(core: &CoreRc, clock_due: bool) -> bool {
     true
 }
 
-/// Tells the log of the time in which this core, or the one that reads the notices of other nodes, was busy.
+/// Tells the log of the time in which this core or a sibling was busy. The first core reads the notices of other nodes.
 #[inline]
 fn attend_stalls(core: &Core, clock_due: bool) {
     let board = &core.topology.busy;
-    let (own, are_unread) =
-        (board.take_note(core.id.index()), clock_due && core.id.0 > 0 && board.is_first_core_busy());
-    if own.is_none() && !are_unread {
+    let (own, is_any_busy) = (board.take_note(core.id.index()), clock_due && board.is_any_core_busy());
+    if own.is_none() && !is_any_busy {
         return;
     }
+    let are_unread = is_any_busy && core.id.0 > 0 && board.is_first_core_busy();
     if let (Some((CoreStall::Busy, ms)), Some(control)) = (own, &mut *core.control.borrow_mut()) {
         control.on_own_stall(ms);
     }
@@ -209,6 +209,8 @@ fn attend_stalls(core: &Core, clock_due: bool) {
         own.into_iter().for_each(|(stall, ms)| log.on_own_stall(stall, ms));
         if are_unread {
             log.on_unread_notices();
+        } else if is_any_busy {
+            log.on_busy_sibling();
         }
     }
 }

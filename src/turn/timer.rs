@@ -64,6 +64,7 @@ impl CoreTimer {
                 core.topology.busy.note_backlog();
             }
         }
+        core.connections.borrow_mut().iter_mut().for_each(|all| all.look_for_standstill(&core.parts(), now));
         core.state.borrow_mut().attend_heat();
         if let Some(part) = &mut *core.cluster_part.borrow_mut() {
             part.note_busy_time(core.state.borrow().metrics.busy_time);
@@ -101,7 +102,9 @@ impl CoreTimer {
             connections.ring().deadline().into_iter().chain(connections.transport_deadline()).min()
         });
         let of_cluster = core.clustered.then(|| super::peers::next_deadline(core)).flatten();
-        let all = [of_sockets, of_cluster, core.state.borrow().blocked.next_deadline()];
+        // Results that no request takes must give way.
+        let of_results = core.state.borrow().store.is_preparing().then(|| Instant::now() + BUSY);
+        let all = [of_sockets, of_cluster, of_results, core.state.borrow().blocked.next_deadline()];
         all.into_iter().flatten().fold(self.background.next_deadline(core), Instant::min)
     }
 

@@ -240,6 +240,7 @@ pub(crate) fn watch(pulses: &[Arc<Pulse>], board: &BusyBoard, ended: &flume::Rec
             board.note_cpu(of_first.percent(now, times));
         }
         let now = Instant::now();
+        board.note_running(now);
         // A look that comes a little early saves a wake-up.
         let soon = now + Duration::from_millis(GRACE_MS);
         if announce_at <= soon {

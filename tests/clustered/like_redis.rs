@@ -57,13 +57,16 @@ fn cluster_maxmemory_is_the_limit_of_all_nodes_also_after_a_restart() {
     cluster.until_whole();
     cluster.run(1, "CONFIG SET cluster-maxmemory 96mb");
     until_all(&cluster, 96 << 20);
-    for line in ["CONFIG SET maxmemory 80mb", "CLUSTER GRIDKV UNSET maxmemory"] {
+    for line in ["CONFIG SET node-maxmemory 80mb", "CLUSTER GRIDKV UNSET maxmemory"] {
         assert!(text(&cluster.ask(0, line)).contains("cluster-maxmemory gives all nodes their limit"), "{line}");
     }
     cluster.restart(2);
     until_all(&cluster, 96 << 20);
     cluster.run(0, "CONFIG SET cluster-maxmemory 0");
     until_all(&cluster, 64 << 20);
+    cluster.run(0, "CONFIG SET maxmemory 80mb");
+    until_all(&cluster, 80 << 20);
+    assert!(text(&cluster.ask(0, "CONFIG SET maxmemory 0")).contains("which 0 does not lift"));
 }
 
 #[test]

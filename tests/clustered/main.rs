@@ -8,6 +8,7 @@ mod cluster_versions;
 mod counts;
 mod databases;
 mod defaults;
+mod failures;
 mod flushes;
 mod founding;
 mod half_alive;

@@ -82,7 +82,7 @@ fn users_are_made_turned_off_and_deleted_on_all_nodes() {
         let is_there = |line: &str| line.contains(" user=eve ") && line.ends_with(&format!(" node={}", node.resp));
         assert!(list.lines().any(is_there), "{list}");
     }
-    assert_eq!(text(&cluster.ask(0, "CLIENT LIST")).matches(" user=eve ").count(), 1);
+    assert_eq!(text(&cluster.ask(0, "CLIENT LIST")).matches(" user=eve ").count(), 3);
     assert_eq!(cluster.ask(2, "CLIENT KILL USER eve"), Reply::Integer(3));
     assert_eq!(are_open(&mut eve), [false; 3]);
 }
@@ -174,7 +174,7 @@ fn settings_are_shared_unless_they_describe_a_machine_and_each_has_an_origin() {
         let rows = table.lines().map(|line| Vec::from_iter(line.split_whitespace()));
         Vec::from_iter(rows.filter(|row| row[0] == name).map(|row| row[1..].join(" ")))
     };
-    cluster.run(0, "CONFIG SET slowlog-max-len 5 maxmemory 1gb masterauth hush notify-keyspace-events Ex");
+    cluster.run(0, "CONFIG SET slowlog-max-len 5 node-maxmemory 1gb masterauth hush notify-keyspace-events Ex");
     assert_eq!(values(&cluster, "slowlog-max-len"), ["5"; 3]);
     assert_eq!(values(&cluster, "notify-keyspace-events"), ["xE"; 3]);
     assert_eq!(values(&cluster, "maxmemory"), ["1073741824", "0", "0"]);

@@ -285,7 +285,7 @@ fn scripts_that_share_a_transaction_have_their_own_chance_time_and_refusals() {
     let counts = repeated(8, "EVAL return(redis.call('INCR',KEYS[1])) 1 n#");
     send(client, &counts);
     send(client, &repeated(200, &format!("SET fill# {}", "x".repeat(20_000))));
-    ask(client, "CONFIG SET maxmemory 1mb");
+    ask(client, "CONFIG SET node-maxmemory 1mb");
     until("each is refused alone", || {
         counts.iter().all(|it| client.pipeline(std::slice::from_ref(it))[0].is_error()).then_some(())
     });

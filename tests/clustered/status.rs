@@ -100,10 +100,10 @@ fn the_first_answer_after_a_freeze_shows_it_and_the_tool_gives_up_on_the_frozen_
 #[test]
 fn full_memory_shows_at_every_node_before_a_write_is_refused() {
     let mut cluster = filled(plan(&[]));
-    assert_eq!(ask(&mut cluster.nodes[2].connect(), "CONFIG SET maxmemory 50kb"), Reply::ok());
+    assert_eq!(ask(&mut cluster.nodes[2].connect(), "CONFIG SET node-maxmemory 50kb"), Reply::ok());
     until_full(&cluster, "memory full");
     until("a restart may be the cure", || (code(&cluster.nodes[0], "/safe-to-restart") == 200).then_some(()));
-    assert_eq!(ask(&mut cluster.nodes[2].connect(), "CONFIG SET maxmemory 0"), Reply::ok());
+    assert_eq!(ask(&mut cluster.nodes[2].connect(), "CONFIG SET node-maxmemory 0"), Reply::ok());
     until_well(&mut cluster);
 }
 

@@ -30,8 +30,9 @@ const FOR_COMMANDS: [(&str, &str); 8] = [
     ),
     (
         "long commands, and events",
-        "add_event dry_run due_changes is_preparing mirroring prepare request_name take_prepared observers.event_mark \
-         observers.announce observers.notes_events observers.remove_events_since observers.swap_announced",
+        "add_event dry_run due_changes is_preparing mirroring prepare request_name take_prepared \
+         forget_prepared observers.event_mark observers.announce observers.notes_events \
+         observers.remove_events_since observers.swap_announced",
     ),
     (
         "long strings",

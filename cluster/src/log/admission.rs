@@ -7,9 +7,10 @@
 //! their parts: the batch lacks this one, so it lies behind the cut. A loss may end a generation without a cut, so the
 //! record waits while the generation is closed.
 
-use super::api::{KEPT_REPLY, RequestKind, RequestRunner};
+use super::api::{RequestKind, RequestRunner, SHORT_REPLY};
 use super::context::ShardContext;
 use super::copy::ShardCopy;
+use super::kept_replies::is_in_record;
 use super::open_batch::AdmittedRequest;
 use super::origins::is_step;
 use super::primary::{Primary, ServedRequest, demand_here, push_changes, push_request};
@@ -50,7 +51,7 @@ impl Primary {
             return Some(ServedRequest::Later);
         }
         let (id, demand, bytes) = (request.id, demand_here(cx, copy, request), request.bytes.len());
-        let admitted = AdmittedRequest { origin, id, demand, generation, bytes };
+        let mut admitted = AdmittedRequest { origin, id, demand, generation, bytes, pieces: None };
         if !is_open
             || cx.view.map.left_out(cx.shard).is_some()
             || !are_pieces(request.bytes, cx.view.map.placements.len())
@@ -74,7 +75,9 @@ impl Primary {
             (Some((_, only)), None) if runner.may_take_long(only) => SequencedWay::Alone,
             _ => SequencedWay::InPieces,
         };
-        cx.core.batch.admitted.push(SequencedRequest { home: cx.shard, id, way, bytes: request.bytes.into() });
+        let sequenced = SequencedRequest { home: cx.shard, id, way, bytes: request.bytes.into() };
+        admitted.pieces = (origin != cx.view.me).then(|| sequenced.bytes.clone());
+        cx.core.batch.admitted.push(sequenced);
         cx.core.batch.admitted_bytes += bytes;
         self.admitted.push_back(admitted);
         Some(ServedRequest::Taken)
@@ -120,7 +123,7 @@ impl Primary {
     ) -> ServedRequest {
         let mut reply = cx.core.buffer();
         write_refusal(&mut reply, why);
-        let index = push_request(cx, copy, (origin, id), &reply);
+        let index = push_request(cx, copy, (origin, id), &reply, || false);
         self.answer(cx, copy, (origin, id, demand), (index, WaiterAnswer::Reply(ReplyKind::Final), reply))
     }
 
@@ -130,18 +133,28 @@ impl Primary {
         cx: &mut ShardContext<'_>,
         (copy, table): (&mut ShardCopy, &mut RequestTable),
         tag: PartTag,
-        (answered, reply): (u64, Vec<u8>),
+        (answered, mut reply): (u64, Vec<u8>),
+        runner: &mut impl RequestRunner,
     ) {
-        let AdmittedRequest { origin, id, demand, bytes, .. } = self.admitted.pop_front().expect("it is in a batch");
+        let AdmittedRequest { origin, id, demand, bytes, pieces, .. } =
+            self.admitted.pop_front().expect("it is in a batch");
         assert_eq!(id, answered, "no letter is lost, and the lead keeps the order of a shard's requests");
         cx.core.batch.admitted_bytes -= bytes;
         cx.core.stats.sequenced += 1;
-        let (kind, kept) =
-            if reply.len() <= KEPT_REPLY { (RecordKind::Part, &reply[..]) } else { (RecordKind::LongPart, &[][..]) };
+        let is_irreplaceable = reply.len() > SHORT_REPLY
+            && pieces.is_some_and(|pieces| !pieces_of(&pieces).all(|(_, piece)| runner.only_reads(piece)));
+        let (kind, kept) = match is_in_record(cx, (origin, reply.len()), || is_irreplaceable) {
+            true => (RecordKind::Part, &reply[..]),
+            false => (RecordKind::LongPart, &[][..]),
+        };
         let mut note = cx.core.copy_of(&tag.to_bytes());
         note.extend_from_slice(kept);
         let index = push_changes(cx, copy, LogRecord { kind, origin, id, note: &note, changes: &[] });
         cx.core.recycle(note);
+        if is_irreplaceable {
+            let Some(unsent) = self.send_ahead(cx, (origin, id, demand), (index, reply)) else { return };
+            reply = unsent;
+        }
         let served = self.answer(cx, copy, (origin, id, demand), (index, WaiterAnswer::Reply(ReplyKind::Final), reply));
         keep_own_reply(cx, table, id, served);
     }

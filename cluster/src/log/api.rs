@@ -195,7 +195,7 @@ pub trait RequestRunner {
         false
     }
 
-    /// Runs a request, and appends its reply. A reply of up to [`KEPT_REPLY`] bytes is stored in a write's record.
+    /// Runs a request, and appends its reply.
     fn run(&mut self, run: RequestRun<'_>, reply: &mut Vec<u8>);
 
     /// Whether the changes of the write that has just run must be undone. Its reply stands.
@@ -209,6 +209,11 @@ pub trait RequestRunner {
     /// its changes or its reply, so any other must bound them itself.
     fn run_piece(&mut self, _run: RequestRun<'_>, _limit: u32, _used: &mut UsedShards, _out: &mut Vec<u8>) -> PieceEnd {
         PieceEnd::refusing(PieceRefusal::Unfit)
+    }
+
+    /// Whether such a piece changes nothing, so that its sender repeats it if its reply is lost.
+    fn only_reads(&mut self, _piece: &[u8]) -> bool {
+        false
     }
 
     /// Whether the only piece of such a request goes to [`RequestRunner::run_lent`] instead.
@@ -304,8 +309,8 @@ pub trait RequestRunner {
     }
 }
 
-/// The longest reply that survives a failover.
-pub const KEPT_REPLY: usize = 1024;
+/// Each record has a reply of up to so many bytes. A longer one is kept only if its request has changed something.
+pub const SHORT_REPLY: usize = 1024;
 
 /// Bounds and times of a core's replicated logs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -330,6 +335,8 @@ pub struct LogLimits {
     pub syncs_at_once: usize,
     /// The longest request or reply that travels between nodes.
     pub message_bytes: usize,
+    /// The longest reply that a record has; below 64 KiB. A longer one goes to its origin ahead of the record.
+    pub kept_reply_bytes: usize,
     /// Most bytes of changes of one request.
     pub record_bytes: usize,
     /// The time between two comparisons of a changing shard's digests. That of an idle one grows to 64 times as much.
@@ -376,6 +383,7 @@ impl Default for LogLimits {
             page_entries: 2048,
             syncs_at_once: 4,
             message_bytes: (64 << 20) + (128 << 10),
+            kept_reply_bytes: 16 << 10,
             record_bytes: 256 << 20,
             check_ms: 10_000,
             patience_ms: 30_000,

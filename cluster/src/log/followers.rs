@@ -17,6 +17,8 @@
 //!
 //! Not here: replies that wait for a quorum (`waiters`).
 
+use std::num::NonZeroU64;
+
 use gridkv_engine::Millis;
 
 use super::api::{DiskRoom, ReplicaLag};
@@ -284,13 +286,14 @@ impl LogFollower {
         self.is_whole && links[self.link].is_alive && links.has_room(self.link)
     }
 
-    /// Sends what it lacks, as far as the window allows. Records from `term_start` on may be committed by counting.
+    /// Sends what it lacks up to `last`, as far as the window allows. Records from `term_start` on may be committed by
+    /// counting.
     #[inline]
     fn send(
         &mut self,
         cx: &mut ShardContext<'_>,
         (copy, holders): (&ShardCopy, &LeaseHolders),
-        term_start: u64,
+        (term_start, last): (u64, u64),
         asks: bool,
     ) {
         let log = &copy.log;
@@ -309,7 +312,7 @@ impl LogFollower {
         let needs_commit = self.needs_commit() || asks && cx.core.watermark.is_open() && self.applied < log.commit();
         let (limits, mut sent) = (&cx.core.limits, 0);
         let most = (PAGES_AT_ONCE * limits.page_bytes).max(limits.window_bytes / PARTS_OF_WINDOW);
-        while (next.after < log.last().index || self.is_due || needs_commit && self.told_commit < log.commit())
+        while (next.after < last || self.is_due || needs_commit && self.told_commit < log.commit())
             && cx.core.links.has_room(self.link)
         {
             if sent >= most {
@@ -317,7 +320,8 @@ impl LogFollower {
                 break;
             }
             let prev = log.position(next.after).expect("it was not trimmed");
-            let (bytes, end) = log.slice(next, cx.core.limits.page_bytes);
+            let left = log.bytes_until(last).saturating_sub(log.bytes_until(next.after));
+            let (bytes, end) = log.slice(next, cx.core.limits.page_bytes.min(left));
             let (commit, commits) = (log.commit(), self.commits(holders, end.after, false) && end.after >= term_start);
             let asks = std::mem::take(&mut self.is_due) || asks;
             // A primary that is back from disk does not know its commit before that of its term.
@@ -377,6 +381,8 @@ pub(super) struct Followers {
     pub(super) all: Vec<LogFollower>,
     /// Replicas that a quorum needs of the old set, and of the new one (0: none), besides the primary.
     needs: [usize; 2],
+    /// The first record that [waits for its origin](super::replies_ahead). Nobody is sent it, or a later one.
+    withheld: Option<NonZeroU64>,
     holders: LeaseHolders,
     /// The last index that a quorum had at some tick, and the time of that.
     had: (u64, Millis),
@@ -423,7 +429,8 @@ impl Followers {
         term_start: u64,
         answered: NodeNo,
     ) -> (bool, bool) {
-        let LogCommons { links, limits, disks, planted, watermark, .. } = cx.core;
+        let (LogCommons { links, limits, disks, planted, watermark, .. }, sendable) =
+            (&mut *cx.core, self.sendable(log));
         let (last, shard, term, mut has_answered) = (log.last().index, cx.shard, cx.term, false);
         let lowest = term_start.max(log.base()).max(last.saturating_sub(limits.streamed_records));
         let mut index = last;
@@ -431,7 +438,7 @@ impl Followers {
             let sent = self.all.iter().filter(|it| links[it.link].is_alive).filter_map(|it| Some(it.next?.after));
             index = sent.filter(|&after| after >= lowest).fold(last, u64::min);
         }
-        while index < last {
+        while index < sendable {
             index += 1;
             let bytes = log.records(index - 1, index);
             let Some((LogRecord { kind, origin, id, .. }, len)) = LogRecord::read(bytes) else { break };
@@ -472,6 +479,16 @@ impl Followers {
             have_all &= !cx.core.links[follower.link].is_alive;
         }
         (have_all, has_answered)
+    }
+
+    pub(super) fn withhold_from(&mut self, index: Option<u64>) {
+        self.withheld = index.and_then(NonZeroU64::new);
+    }
+
+    /// The last record that may be sent.
+    #[inline]
+    fn sendable(&self, log: &RecordLog) -> u64 {
+        self.withheld.map_or(log.last().index, |first| first.get() - 1)
     }
 
     /// Whether the primary is a quorum by itself.
@@ -553,7 +570,8 @@ impl Followers {
     #[inline]
     pub(super) fn send(&mut self, cx: &mut ShardContext<'_>, copy: &ShardCopy, term_start: u64, asks: bool) {
         self.stream(cx, &copy.log, term_start, NodeNo(0));
-        self.all.iter_mut().for_each(|follower| follower.send(cx, (copy, &self.holders), term_start, asks));
+        let records = (term_start, self.sendable(&copy.log));
+        self.all.iter_mut().for_each(|follower| follower.send(cx, (copy, &self.holders), records, asks));
     }
 
     /// The last index that no replica in reach still needs.

@@ -66,6 +66,10 @@ impl<R: RequestRunner> RequestRunner for InternalRunner<'_, R> {
         self.runner.run_piece(run, limit, used, reply)
     }
 
+    fn only_reads(&mut self, piece: &[u8]) -> bool {
+        self.runner.only_reads(piece)
+    }
+
     fn needs_remote_reads(&mut self, store: &mut Store, piece: &[u8]) -> bool {
         self.runner.needs_remote_reads(store, piece)
     }

@@ -9,17 +9,19 @@
 //!
 //! Not here: the numbers of its records (`stream`), and connections. The driver may drop any message.
 
+use std::sync::Arc;
+
 use gridkv_engine::Millis;
 use gridkv_engine::buffer::reserve_long;
 use gridkv_engine::hash::{ShardCount, ShardId};
 
-use super::api::{DiskRoom, KEPT_REPLY};
+use super::api::{DiskRoom, SHORT_REPLY};
 use super::distance::LinkDistance;
 use super::parts::{LinkPayloads, ReplyHead};
 use super::stream::{IncomingStream, OutgoingStream, SentRecord};
 use super::untold_reads::UntoldReads;
 use super::wire::{BatchHead, Forward, LogSection, StreamPlace, StreamedRecord, unpack_shards};
-use crate::busy::NOTICE_MS;
+use crate::busy::BUSY_HOLDS_MS;
 use crate::generation::BatchNumber;
 use crate::ids::NodeNo;
 use crate::map::Member;
@@ -227,8 +229,13 @@ impl CoreLink {
     /// Whether so many replies wait for it that no write may add a long one.
     #[inline]
     pub(super) fn is_flooded(&self) -> bool {
-        // One long reply holds up no writes.
-        self.payloads.as_ref().is_some_and(|it| it.replies() > 1 && self.reserved + it.reply_bytes() > MOST_REPLY_BYTES)
+        // Reads can keep two long replies under way for ever.
+        self.long_replies() > 2 && self.reserved + self.reply_bytes() > MOST_REPLY_BYTES
+    }
+
+    /// The bytes of the replies that it sends in parts.
+    pub(super) fn reply_bytes(&self) -> usize {
+        self.payloads.as_ref().map_or(0, |payloads| payloads.reply_bytes())
     }
 
     /// Whether some request of the peer to this shard has such a reply.
@@ -283,9 +290,9 @@ impl CoreLink {
         (self.silent_ms, self.receiving_ms) = (0, 3 * HEARTBEAT_MS);
     }
 
-    /// Its node has said that it is busy. That holds until three further notices are missing.
+    /// Its node has said that it is busy.
     pub(super) fn on_busy(&mut self, ends_silence: bool) {
-        self.busy_ms = 4 * NOTICE_MS;
+        self.busy_ms = BUSY_HOLDS_MS;
         self.distance.on_stall();
         if ends_silence {
             self.silent_ms = 0;
@@ -624,17 +631,36 @@ impl CoreLinks {
         if self[link].is_answering(head.id) {
             return bytes;
         }
-        // A full queue would drop the reply, which no record has.
-        let beyond_slack = || (self[link].unechoed() + bytes.len()).saturating_sub(self.window / 2);
-        let is_backed_up = || self[link].payloads.as_ref().is_some_and(|payloads| payloads.is_backed_up());
-        if self.is_long(bytes.len()) || bytes.len() > KEPT_REPLY && (self.is_long(beyond_slack()) || is_backed_up()) {
-            self.last_payload += 1;
-            let number = self.last_payload;
-            self[link].payloads.get_or_insert_default().add_reply(number, head, bytes);
+        if self.needs_parts(link, bytes.len()) {
+            self.reply_in_parts(link, head, Arc::new(bytes));
             return Vec::new();
         }
         self.send(link, head.shard, head.term, &head.with(&bytes));
         bytes
+    }
+
+    /// Adds a reply that its sender keeps.
+    pub(super) fn shared_reply(&mut self, link: LinkIndex, head: ReplyHead, bytes: &Arc<Vec<u8>>) {
+        match () {
+            () if self[link].is_answering(head.id) => {}
+            () if self.needs_parts(link, bytes.len()) => self.reply_in_parts(link, head, bytes.clone()),
+            () => self.send(link, head.shard, head.term, &head.with(bytes)),
+        }
+    }
+
+    #[inline]
+    fn needs_parts(&self, link: LinkIndex, bytes: usize) -> bool {
+        // A full queue would drop the reply, which its record may lack.
+        let beyond_slack = || (self[link].unechoed() + bytes).saturating_sub(self.window / 2);
+        let is_backed_up = || self[link].payloads.as_ref().is_some_and(|payloads| payloads.is_backed_up());
+        self.is_long(bytes) || bytes > SHORT_REPLY && (self.is_long(beyond_slack()) || is_backed_up())
+    }
+
+    #[cold]
+    fn reply_in_parts(&mut self, link: LinkIndex, head: ReplyHead, bytes: Arc<Vec<u8>>) {
+        self.last_payload += 1;
+        let number = self.last_payload;
+        self[link].payloads.get_or_insert_default().add_reply(number, head, bytes);
     }
 
     /// Adds a record to the link's stream.

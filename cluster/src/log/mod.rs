@@ -13,6 +13,7 @@
 //! | `requests`, `request_table` | in which order those of a shard go on; the one slot of each |
 //! | `incoming` | how long requests of peers wait for a shard that cannot run them yet |
 //! | `primary`, `waiters` | what a request does to the log, once; when its reply may leave |
+//! | `kept_replies`, `replies_ahead` | where a long reply is kept; which records wait until their origins have the replies |
 //! | `read_order`, `read_chain` | which read of a connection runs again, because it shows less than the last one |
 //! | `steps` | which requests wait for a lock; what a step of a transaction may take |
 //! | `admission`, `open_batch`, `used_shards` | when a sequenced request gets its record; which shards its batch holds |
@@ -71,6 +72,7 @@ mod held;
 mod hot;
 mod incoming;
 mod internal;
+mod kept_replies;
 mod landmarks;
 mod lease;
 mod links;
@@ -88,6 +90,7 @@ mod recent;
 mod record;
 mod recovery;
 mod replica;
+mod replies_ahead;
 mod request;
 mod request_table;
 mod requests;

@@ -7,6 +7,7 @@
 //! Not here: admitting (`admission`), and running and sealing a batch (`shards/batches`).
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use gridkv_engine::Millis;
 
@@ -29,13 +30,15 @@ pub(super) struct OpenBatch {
 }
 
 /// A request that waits for the verdict on its batch.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct AdmittedRequest {
     pub(super) origin: NodeNo,
     pub(super) id: u64,
     pub(super) demand: Demand,
     pub(super) generation: u64,
     pub(super) bytes: usize,
+    /// The request itself, if its reply goes to another node.
+    pub(super) pieces: Option<Arc<[u8]>>,
 }
 
 /// Those of a primary, oldest first. They get their records in that order.

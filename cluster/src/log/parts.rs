@@ -12,6 +12,7 @@
 //! Not here: long records, whose parts are `Append`s (`backlog`), and the window (`links`).
 
 use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
 
 use gridkv_engine::Millis;
 use gridkv_engine::hash::ShardId;
@@ -86,7 +87,7 @@ struct ArrivingPayload {
 pub(super) struct LinkPayloads {
     /// Its bytes stay with the request.
     request: Option<SentPayload>,
-    replies: VecDeque<(SentPayload, ReplyHead, Vec<u8>)>,
+    replies: VecDeque<(SentPayload, ReplyHead, Arc<Vec<u8>>)>,
     /// The ids of those replies, which may be thousands, and the sum of their lengths.
     reply_ids: BTreeSet<u64>,
     reply_bytes: usize,
@@ -115,7 +116,7 @@ impl LinkPayloads {
     }
 
     /// Takes a reply. The peer's further requests wait while there are many.
-    pub(super) fn add_reply(&mut self, number: u64, head: ReplyHead, bytes: Vec<u8>) {
+    pub(super) fn add_reply(&mut self, number: u64, head: ReplyHead, bytes: Arc<Vec<u8>>) {
         self.reply_ids.insert(head.id);
         self.reply_bytes += bytes.len();
         self.replies.push_back((SentPayload { number, id: head.id, offset: 0, idle_ms: 0 }, head, bytes));
@@ -148,7 +149,7 @@ impl LinkPayloads {
     pub(super) fn send_reply(&mut self, most: usize, send: impl FnOnce(ShardId, u64, &LogSection<'_>)) {
         let Some((sent, head, bytes)) = self.replies.front_mut() else { return };
         let (shard, term) = (head.shard, head.term);
-        if sent.send_next((bytes, most), (shard, term, &head.with(&[])), |part| send(shard, term, part)) {
+        if sent.send_next((&bytes[..], most), (shard, term, &head.with(&[])), |part| send(shard, term, part)) {
             self.reply_ids.remove(&head.id);
             self.reply_bytes -= bytes.len();
             self.replies.pop_front();

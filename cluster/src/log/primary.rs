@@ -7,21 +7,22 @@
 //! its origin is looked up, not run. One whose predecessor is not in the log is dropped, and its origin sends both
 //! again.
 //!
-//! Not here: what is sent and committed (`followers`), when a reply leaves (`waiters`), and requests over several
-//! shards (`admission`).
+//! Not here: what is sent and committed (`followers`), when a reply leaves (`waiters`, `replies_ahead`), and requests
+//! over several shards (`admission`).
 
 use gridkv_engine::Millis;
 use gridkv_engine::command::Spec;
 use gridkv_engine::journal::JournalChange;
 use gridkv_engine::store::{RequestName, ShardRole};
 
-use super::api::{DiskRoom, KEPT_REPLY, RequestKind, RequestRunner};
+use super::api::{DiskRoom, RequestKind, RequestRunner, SHORT_REPLY};
 use super::clean::outdate_caches;
 use super::cold::is_at_hand;
 use super::comparison::DigestComparisons;
 use super::context::{RETRY_MS, ShardContext, USUAL_REPLY, prefetch_start};
 use super::copy::{ShardCopy, digest_word, meets_expired};
 use super::followers::Followers;
+use super::kept_replies::{RepliesAhead, is_in_record};
 use super::landmarks::pack_landmarks;
 use super::open_batch::AdmittedRequests;
 use super::origins::{OriginTable, is_of_namesake, is_step};
@@ -67,6 +68,7 @@ pub(super) struct Primary {
     /// The last requests of this term, committed or not.
     pub(super) origins: OriginTable,
     pub(super) admitted: AdmittedRequests,
+    pub(super) ahead: RepliesAhead,
     // The usual request needs none of the following.
     pub(super) epoch_start: u64,
     comparisons: DigestComparisons,
@@ -102,6 +104,7 @@ impl Primary {
             waiters: WaitingReplies::default(),
             origins: OriginTable::default(),
             admitted: AdmittedRequests::new(),
+            ahead: RepliesAhead::default(),
             counted_tail: 0,
             is_closed: false,
             comparisons: DigestComparisons::default(),
@@ -157,18 +160,18 @@ impl Primary {
     }
 
     #[inline]
-    pub(super) fn tail_bytes(cx: &ShardContext<'_>, copy: &ShardCopy) -> usize {
+    pub(super) fn tail_bytes(&self, cx: &ShardContext<'_>, copy: &ShardCopy) -> usize {
         // A read need not load the undo of a shard without a tail.
         match copy.log.tail_bytes() {
             0 => 0,
-            bytes => bytes + cx.store.recorder().undo_bytes(cx.shard),
+            bytes => bytes + cx.store.recorder().undo_bytes(cx.shard) + self.ahead.bytes(),
         }
     }
 
     /// Whether the tail takes one more record. Shards that cannot commit must not take the room of all others.
     #[inline]
     pub(super) fn has_room(&self, cx: &ShardContext<'_>, copy: &ShardCopy) -> bool {
-        let (own, limits) = (Primary::tail_bytes(cx, copy), &cx.core.limits);
+        let (own, limits) = (self.tail_bytes(cx, copy), &cx.core.limits);
         let all = cx.core.usage.tail_bytes - self.counted_tail + own;
         own < limits.shard_tail_bytes && (all < limits.core_tail_bytes || own == 0 && all < limits.record_bytes)
     }
@@ -253,6 +256,10 @@ impl Primary {
         if self.waiters.needs_echo() && self.echo_at <= now {
             self.echo_at = now + RETRY_MS / 2;
             self.followers.ask_for_echo(&mut cx.core.links);
+        }
+        if self.ahead.bytes() > 0 {
+            self.give_up_late_origins(cx);
+            is_due = true;
         }
         if !self.waiters.is_empty() {
             self.waiters.expire(cx, now);
@@ -363,7 +370,7 @@ impl Primary {
                 return ServedRequest::Later;
             }
         }
-        let (index, answer, bytes) = match request.kind {
+        let (index, answer, mut bytes) = match request.kind {
             _ if is_step => {
                 let (index, reply) = step(cx, copy, runner, (origin, token), request);
                 (index, WaiterAnswer::Reply(ReplyKind::Final), reply)
@@ -382,7 +389,12 @@ impl Primary {
                 (index, WaiterAnswer::Reply(ReplyKind::Final), reply)
             }
         };
-        self.answer(cx, copy, (origin, request.id, demand_here(cx, copy, request)), (index, answer, bytes))
+        let asked = (origin, request.id, demand_here(cx, copy, request));
+        if bytes.len() > SHORT_REPLY && !copy.log.record(index).changes.is_empty() && may_remove(request) {
+            let Some(reply) = self.send_ahead(cx, asked, (index, bytes)) else { return ServedRequest::Taken };
+            bytes = reply;
+        }
+        self.answer(cx, copy, asked, (index, answer, bytes))
     }
 
     /// Sends the reply to a write whose record is the last one, or has it wait.
@@ -398,13 +410,14 @@ impl Primary {
         if demand == Demand::Commit && origin == cx.view.me {
             return ServedRequest::Held { index, needs_echo: false, reply: bytes };
         }
+        let is_kept = bytes.len() <= SHORT_REPLY || copy.log.record(index).reply().len() == bytes.len();
         let reply = waiting(cx, (origin, id), index, answer, bytes);
         if demand != Demand::Commit || !self.followers.get(origin).is_some_and(|follower| follower.commits_alone(cx)) {
             if matches!(demand, Demand::Copies(need) if usize::from(need) < majority(cx.copies)) {
                 self.grants_from = cx.now.mono + cx.core.limits.lease_pause_ms;
             }
             self.waiters.add_write(cx, demand, reply);
-        } else if self.stream_answer(cx, copy, if reply.bytes.len() <= KEPT_REPLY { origin } else { NodeNo(0) }) {
+        } else if self.stream_answer(cx, copy, if is_kept { origin } else { NodeNo(0) }) {
             cx.core.recycle(reply.bytes);
         } else {
             let answer = WaiterAnswer::Reply(ReplyKind::AtCommit);
@@ -445,7 +458,7 @@ impl Primary {
             demand_here(cx, copy, request)
         };
         // The first answer may still wait, with the reply that the record could not keep.
-        if !self.waiters.renew(cx, origin, request.id) {
+        if !self.ahead.repeat(cx, origin, request.id) && !self.waiters.renew(cx, origin, request.id) {
             let bytes = match answer {
                 WaiterAnswer::Reply(ReplyKind::Lost | ReplyKind::Unknown) => newest_landmarks(copy, index),
                 _ => cx.core.copy_of(note),
@@ -520,8 +533,13 @@ impl Primary {
     }
 }
 
+/// Whether the reply to a write that has changed something may show what that has removed.
+fn may_remove(request: &Forward<'_>) -> bool {
+    !is_step(request.id) || steps::runs_share(request.bytes)
+}
+
 #[inline]
-fn waiting(
+pub(super) fn waiting(
     cx: &ShardContext<'_>,
     (origin, id): (NodeNo, u64),
     index: u64,
@@ -635,7 +653,7 @@ fn write(
         reply = Vec::new();
         runner.refuse_as_too_large(&mut reply);
     }
-    (push_request(cx, copy, (origin, request.id), &reply), reply)
+    (push_request(cx, copy, (origin, request.id), &reply, || true), reply)
 }
 
 /// Appends the record of a request that has run.
@@ -645,9 +663,13 @@ pub(super) fn push_request(
     copy: &mut ShardCopy,
     (origin, id): (NodeNo, u64),
     reply: &[u8],
+    may_remove: impl FnOnce() -> bool,
 ) -> u64 {
-    let (kind, note) =
-        if reply.len() <= KEPT_REPLY { (RecordKind::Request, reply) } else { (RecordKind::LongRequest, &[][..]) };
+    let is_irreplaceable = || !cx.store.recorder().untaken_changes(cx.shard).is_empty() && may_remove();
+    let (kind, note) = match is_in_record(cx, (origin, reply.len()), is_irreplaceable) {
+        true => (RecordKind::Request, reply),
+        false => (RecordKind::LongRequest, &[][..]),
+    };
     push_changes(cx, copy, LogRecord { kind, origin, id, note, changes: &[] })
 }
 
@@ -669,7 +691,9 @@ fn step(
     // A step that is too large is undone, and must take nothing else along.
     record_upkeep(cx, copy);
     let recorded = match steps::run(cx, copy, runner, request.bytes, token.is_some()) {
-        (reply, StepRecord::Plain) => (push_request(cx, copy, (origin, request.id), &reply), reply),
+        (reply, StepRecord::Plain) => {
+            (push_request(cx, copy, (origin, request.id), &reply, || may_remove(request)), reply)
+        }
         (reply, StepRecord::Clear) => (clear(cx, copy, (origin, request.id), &reply), reply),
         (reply, StepRecord::Synced) => {
             let record = LogRecord { kind: RecordKind::Sync, origin, id: request.id, note: &reply, changes: &[] };
@@ -711,8 +735,8 @@ fn clear(cx: &mut ShardContext<'_>, copy: &mut ShardCopy, (origin, id): (NodeNo,
 }
 
 /// As many of the log's landmarks up to an index as a record can keep.
-fn newest_landmarks(copy: &ShardCopy, index: u64) -> Vec<u8> {
+pub(super) fn newest_landmarks(copy: &ShardCopy, index: u64) -> Vec<u8> {
     let mut marks = pack_landmarks(copy.log.position(index).into_iter().flat_map(|end| copy.log.landmarks(end)));
-    marks.drain(..marks.len().saturating_sub(KEPT_REPLY));
+    marks.drain(..marks.len().saturating_sub(SHORT_REPLY));
     marks
 }

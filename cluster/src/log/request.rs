@@ -45,7 +45,7 @@ use crate::planted::Bug;
 use crate::quorum::Level;
 
 /// Bytes that a busy link moves in a millisecond, at least.
-const SENT_PER_MS: usize = 32_000;
+pub(super) const SENT_PER_MS: usize = 32_000;
 /// The same for parts, each window of which takes a round trip. That may then last 0.4 s.
 const PARTED_PER_MS: usize = 4_000;
 
@@ -235,6 +235,8 @@ impl OwnRequest {
                 self.holds_at = NonZeroU64::new(at.index);
                 progress
             }
+            (_, ReplyKind::Ahead) if self.kind == RequestKind::Read || at <= self.at => return,
+            (progress, ReplyKind::Ahead) => progress,
             (_, ReplyKind::Final) => RequestProgress::Ended(Ok(())),
             // This core has got the reply that the record could not keep, or whose record is trimmed.
             (_, ReplyKind::Lost | ReplyKind::Unknown)
@@ -251,8 +253,13 @@ impl OwnRequest {
 
     /// A part of its reply has come, so that is not lost.
     pub(super) fn on_reply_part(&mut self, now: Millis, bytes: usize) {
-        self.retry_at = now + RETRY_MS;
+        self.retry_at = now + self.pause_ms();
         self.allow_for_parts(bytes);
+    }
+
+    /// The silence after which it is sent again. A long request takes a while to be copied to the replicas, too.
+    fn pause_ms(&self) -> Millis {
+        (RETRY_MS << self.attempts.min(2)) + (self.bytes.len() >> 16) as Millis
     }
 
     /// Puts the deadline off for so many bytes in parts, unless attempts keep losing some.
@@ -737,8 +744,7 @@ impl OwnRequest {
     #[inline]
     fn on_left(&mut self, cx: &mut ShardContext<'_>, progress: RequestProgress) {
         cx.core.stats.retried += u64::from(self.attempts > 0);
-        // A long request takes a while to be copied to the replicas, too.
-        let pause = (RETRY_MS << self.attempts.min(2)) + (self.bytes.len() >> 16) as Millis;
+        let pause = self.pause_ms();
         (self.progress, self.attempts) = (progress, self.attempts.saturating_add(1));
         (self.round, self.retry_at) = (cx.core.links.round(), cx.now.mono + pause);
     }

@@ -16,7 +16,7 @@ use gridkv_engine::hash::ShardId;
 use gridkv_engine::store::ShardRole;
 
 use super::api::{CopyState, RequestRunner};
-use super::context::{LogUsage, ShardContext, prefetch_start};
+use super::context::{LogUsage, RETRY_MS, ShardContext, prefetch_start};
 use super::copy::ShardCopy;
 use super::incoming::IncomingRequests;
 use super::links::{CoreLinks, LinkIndex};
@@ -154,7 +154,9 @@ impl LoggedShard {
     fn holds_others(&self) -> bool {
         !self.incoming.is_empty()
             || matches!(self.role, LogRole::Promoting(_))
-            || self.as_primary().is_some_and(|primary| !primary.waiters.is_empty() || !primary.admitted.is_empty())
+            || self
+                .as_primary()
+                .is_some_and(|it| !it.waiters.is_empty() || !it.admitted.is_empty() || it.ahead.bytes() > 0)
     }
 
     /// Gives all that waits here so much more time.
@@ -387,6 +389,9 @@ impl LoggedShard {
             (LogRole::Promoting(promotion), LogSection::Append(append)) => {
                 promotion.on_append(cx, &mut self.copy, from, &append)
             }
+            (LogRole::Primary(primary), LogSection::HasReply { id }) => {
+                primary.on_has_reply(cx, &self.copy, (from, id))
+            }
             (LogRole::Primary(primary), section) => {
                 let Some(follower) = primary.followers.get(from) else { return };
                 match section {
@@ -463,10 +468,11 @@ impl LoggedShard {
         table: &mut RequestTable,
         tag: PartTag,
         reply: Option<(u64, Vec<u8>)>,
+        runner: &mut impl RequestRunner,
     ) {
         let LogRole::Primary(primary) = &mut self.role else { unreachable!("only a primary that serves is sealed") };
         match reply {
-            Some(reply) => primary.record_admitted(cx, (&mut self.copy, table), tag, reply),
+            Some(reply) => primary.record_admitted(cx, (&mut self.copy, table), tag, reply, runner),
             None => record_part(cx, &mut self.copy, tag),
         }
         if cx.store.recorder().role(self.id) == ShardRole::Closed {
@@ -647,6 +653,16 @@ impl LoggedShard {
         Some(PrimaryDoubt { shard: self.id, term: self.term, reason })
     }
 
+    /// Whether origins may soon repeat the requests of its last records, because its primary fails or has just failed.
+    pub(super) fn awaits_repetitions(&self, links: &CoreLinks, now: Millis) -> bool {
+        match self.role {
+            LogRole::Replica(_) => self.link.is_some_and(|link| links[link].is_asked() || !links[link].is_alive),
+            LogRole::Promoting(_) => true,
+            LogRole::Primary(_) => now < self.term_began + 4 * RETRY_MS,
+            LogRole::Outside => false,
+        }
+    }
+
     /// Drops committed records up to an index, and takes them out of the core's `usage`.
     pub(super) fn trim(&mut self, index: u64, usage: &mut LogUsage) {
         self.copy.log.trim(index);
@@ -664,7 +680,7 @@ impl LoggedShard {
             syncs: usize::from(self.copy.sync.as_ref().is_some_and(|sync| sync.is_running())),
         };
         if let LogRole::Primary(primary) = &mut self.role {
-            primary.counted_tail = Primary::tail_bytes(cx, &self.copy);
+            primary.counted_tail = primary.tail_bytes(cx, &self.copy);
             usage.tail_bytes = primary.counted_tail;
         }
         cx.core.usage.replace(std::mem::replace(&mut self.counted, usage), usage);

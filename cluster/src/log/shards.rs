@@ -88,6 +88,8 @@ pub struct LogShards {
     is_busy: bool,
     /// See [`LogShards::busy_ms`].
     busy_ms: Millis,
+    /// For how much longer some core of the cluster counts as busy.
+    any_busy_ms: Millis,
     rest: CoreRest,
     doubt_at: Millis,
     check: CheckProgress,
@@ -182,6 +184,7 @@ impl LogShards {
             ticked_at: 0,
             is_busy: false,
             busy_ms: 0,
+            any_busy_ms: 0,
             rest: CoreRest::default(),
             doubt_at: 0,
             check: CheckProgress::default(),

@@ -13,7 +13,7 @@
 use gridkv_engine::Millis;
 use gridkv_engine::store::Store;
 
-use super::api::{DiskRoom, KEPT_REPLY, RequestKind, RequestRun, RequestRunner, ShardHistory};
+use super::api::{DiskRoom, RequestKind, RequestRun, RequestRunner, SHORT_REPLY, ShardHistory};
 use super::context::{ShardContext, USUAL_REPLY};
 use super::copy::ShardCopy;
 use super::wire::{Demand, Forward};
@@ -114,6 +114,11 @@ pub(super) fn is_answered_early(cx: &ShardContext<'_>, step: &[u8]) -> bool {
             && matches!(TxnStep::read(step), Some((_, TxnStep::Commit { .. })))
 }
 
+/// Whether a step runs the commands of a share.
+pub(super) fn runs_share(step: &[u8]) -> bool {
+    matches!(TxnStep::read(step), Some((_, TxnStep::Commit { .. } | TxnStep::Release(_))))
+}
+
 /// The record of a step.
 pub(super) enum StepRecord {
     Plain,
@@ -170,7 +175,7 @@ pub(super) fn run(
         cx.core.unfinished.push(cx.shard);
     }
     let is_synced =
-        txn.layout == TxnTry::CHANGES_LAYOUT && reply.len() <= KEPT_REPLY && !cx.core.planted.has(Bug::MoveNotSynced);
+        txn.layout == TxnTry::CHANGES_LAYOUT && reply.len() <= SHORT_REPLY && !cx.core.planted.has(Bug::MoveNotSynced);
     (
         reply,
         if clears {

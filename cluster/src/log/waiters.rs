@@ -12,7 +12,7 @@ use std::collections::VecDeque;
 
 use gridkv_engine::Millis;
 
-use super::api::KEPT_REPLY;
+use super::api::SHORT_REPLY;
 use super::context::ShardContext;
 use super::followers::Followers;
 use super::wire::{Demand, LogSection, ReplyKind};
@@ -67,7 +67,7 @@ impl WaitingReply {
     /// No record has the long reply of a write, and long messages or a hand-over put its sender's deadline off.
     #[inline]
     fn keep_if_long(&mut self, cx: &ShardContext<'_>) {
-        if self.bytes.len() > KEPT_REPLY {
+        if self.bytes.len() > SHORT_REPLY {
             self.expires_at = cx.now.mono + TIMEOUTS_OF_LONG_REPLY * cx.core.limits.timeout_ms;
         }
     }

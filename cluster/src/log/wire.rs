@@ -20,6 +20,7 @@
 //! | `PageWanted` | I have these versions in this range | `Page` |
 //! | `PieceWanted` | I have so many bytes of the long collections of that page | `Piece` |
 //! | `Forward` | run this request | `Reply` |
+//! | `HasReply` | I have the reply that you have sent ahead of its record | |
 //! | `Part` | these bytes belong to a long `Forward` or `Reply` | |
 //! | `Where` | how far must I be for a linearizable read? | `At` |
 //! | `LeaseWanted` | I have this map, and want leases | `Lease` |
@@ -296,6 +297,8 @@ pub(super) enum ReplyKind {
     Unknown = 3,
     /// A later write of its core has run without it, so it never will.
     Skipped = 4,
+    /// This is the reply if a later `Lost` says that the log has this position. The receiver answers `HasReply`.
+    Ahead = 5,
 }
 
 /// A [part](super::parts) of the bytes of a request or a reply.
@@ -441,6 +444,9 @@ pub(super) enum LogSection<'a> {
     Commit {
         index: u64,
     },
+    HasReply {
+        id: u64,
+    },
     Watermark(BatchNumber),
     Letters(LetterStretch<'a>),
 }
@@ -574,6 +580,7 @@ impl<'a> LogSection<'a> {
                 grants
             }
             LogSection::Commit { index } => return put(to, [first_word(32, 0, 0), term, index]),
+            LogSection::HasReply { id } => return put(to, [first_word(37, 0, 0), term, id]),
             LogSection::Watermark(batch) => {
                 return put(to, [first_word(34, 0, 0), term, batch.generation, batch.number]);
             }
@@ -697,9 +704,10 @@ impl<'a> LogSection<'a> {
                 LogSection::Forward(Forward { id, after, hash: KeyHash(hash), kind, demand, may_lease, bytes })
             }
             10 => {
-                use ReplyKind::{AtCommit, Final, Lost, Skipped, Unknown};
+                use ReplyKind::{Ahead, AtCommit, Final, Lost, Skipped, Unknown};
                 let [id, index] = take(message)?;
-                let kind = *[Final, AtCommit, Lost, Unknown, Skipped].get(usize::from(flags)).ok_or(LogWireError)?;
+                let kind =
+                    *[Final, AtCommit, Lost, Unknown, Skipped, Ahead].get(usize::from(flags)).ok_or(LogWireError)?;
                 LogSection::Reply { id, index, kind, bytes: payload(message)? }
             }
             11 => LogSection::Where,
@@ -751,6 +759,7 @@ impl<'a> LogSection<'a> {
                 let [index] = take(message)?;
                 LogSection::Advance { index: bounded(index)?, bytes: payload(message)? }
             }
+            37 => take(message).map(|[id]| LogSection::HasReply { id })?,
             26 => LogSection::Pause,
             27 => take(message).map(|[first, end]| LogSection::Receipt { first, end })?,
             28 => {
@@ -900,7 +909,7 @@ mod tests {
             Sequenced
         );
         assert_each_variant!(demands, Demand::Commit, Demand::Applied, Demand::Copies(_));
-        assert_each_variant!(replies, Final, AtCommit, Lost, Unknown, Skipped);
+        assert_each_variant!([&replies[..], &[Ahead]].concat(), Final, AtCommit, Lost, Unknown, Skipped, Ahead);
         assert_each_variant!(worths, Current, Intact, Torn, Short);
         let [commit, last, sure] = [2, 4, 6].map(|term| LogPosition { term, index: term + 1 });
         let forward =
@@ -1033,11 +1042,31 @@ mod tests {
         assert_eq!((BatchHead::read(message), LogSection::read(message)), (Ok(head), Ok((ShardId(200), 6, ADVANCE))));
     }
 
+    const HAS_REPLY: LogSection<'static> = LogSection::HasReply { id: 1 };
+
+    #[test]
+    fn replies_ahead_have_their_recorded_bytes() {
+        let sections = [LogSection::Reply { id: 1, index: 2, kind: ReplyKind::Ahead, bytes: b"job" }, HAS_REPLY];
+        assert_recorded("log-replies-11.txt", &sections, |section, to| {
+            let mut aligned = AlignedVec::<8>::new();
+            section.write(ShardId(200), 6, to);
+            aligned.extend_from_slice(to);
+            assert_eq!(LogSection::read(&mut &aligned[..]), Ok((ShardId(200), 6, *section)));
+        });
+    }
+
     #[test]
     fn each_section_has_its_recorded_bytes() {
         assert_each_variant!(
-            [sections(), sections_of_streams(), sections_of_leases(), sections_of_generations(), vec![ADVANCE]]
-                .concat(),
+            [
+                sections(),
+                sections_of_streams(),
+                sections_of_leases(),
+                sections_of_generations(),
+                vec![ADVANCE, HAS_REPLY]
+            ]
+            .concat(),
+            LogSection::HasReply { .. },
             LogSection::Record(_),
             LogSection::Advance { .. },
             LogSection::Pause,

@@ -99,7 +99,11 @@ fn take_result(ctx: &mut CommandContext<'_>) -> Option<PreparedResult> {
     let spec = spec.filter(|spec| spec.may_be_prepared(ctx.args) || spec.combines_keys())?;
     let name = spec.name_of_write(ctx.args, ctx.store, ctx.now);
     let encoded = ctx.out.encoded(&[]).then(|| with_protocol(name, Some(ctx.out.is_resp3())));
-    encoded.into_iter().chain([with_protocol(name, None)]).find_map(|name| ctx.store.take_prepared(name))
+    let result = encoded.into_iter().chain([with_protocol(name, None)]).find_map(|name| ctx.store.take_prepared(name));
+    if result.is_none() && spec.route == Route::Key && spec.flags.contains(Flags::WRITE) {
+        spec.keys(ctx.args).for_each(|at| ctx.store.forget_prepared(ctx.store.locate(ctx.args[at])));
+    }
+    result
 }
 
 /// A copy of the collection under a key, whose elements are already written down for logs and replicas. `None` if that
@@ -250,15 +254,35 @@ impl Spec {
         encoder: Option<ReplyEncoder>,
     ) -> Option<bool> {
         (self.may_be_prepared(args) && self.are_long(args, store, now)).then_some(())?;
-        self.prepare(args, store, now, encoder)
+        self.prepare(args, store, now, (encoder, false))
+    }
+
+    /// Whether it needs a long computation, or would spoil one. Nothing begins, so a request may ask before it is next
+    /// for its keys.
+    pub fn needs_preparation(
+        &self,
+        args: &[&[u8]],
+        store: &mut Store,
+        now: Millis,
+        encoder: Option<ReplyEncoder>,
+    ) -> bool {
+        self.may_be_prepared(args)
+            && self.are_long(args, store, now)
+            && self.prepare(args, store, now, (encoder, true)) == Some(false)
     }
 
     /// The same on lent keys, where reads are computed ahead, too.
     pub fn is_prepared_whole(&self, args: &[&[u8]], store: &mut Store, now: Millis, encoder: ReplyEncoder) -> bool {
-        !self.has_long_inputs(args, store, now) || self.prepare(args, store, now, Some(encoder)) != Some(false)
+        !self.has_long_inputs(args, store, now) || self.prepare(args, store, now, (Some(encoder), false)) != Some(false)
     }
 
-    fn prepare(&self, args: &[&[u8]], store: &mut Store, now: Millis, encoder: Option<ReplyEncoder>) -> Option<bool> {
+    fn prepare(
+        &self,
+        args: &[&[u8]],
+        store: &mut Store,
+        now: Millis,
+        (encoder, probes): (Option<ReplyEncoder>, bool),
+    ) -> Option<bool> {
         let run = self.run?;
         let name = with_protocol(self.name_of_write(args, store, now), encoder.map(|encoder| encoder.is_resp3));
         let (keys, mut is_ready) = (self.keys(args).map(|at| store.locate(args[at])).collect(), true);
@@ -282,7 +306,7 @@ impl Spec {
         // Very many arguments have their memory before they are read.
         let bytes = if args.len() < LONG_TABLE { args.iter().map(|arg| size_of::<u32>() + arg.len()).sum() } else { 0 };
         // A command that panics does so again when it runs, and gets its error then.
-        let _ = catch_unwind(AssertUnwindSafe(|| is_ready = store.prepare(name, (keys, bytes), run_dry)));
+        let _ = catch_unwind(AssertUnwindSafe(|| is_ready = store.prepare((name, probes), (keys, bytes), run_dry)));
         Some(is_ready)
     }
 

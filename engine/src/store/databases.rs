@@ -52,9 +52,14 @@ impl Store {
         std::array::from_fn(|at| all.get(at).copied().unwrap_or_default())
     }
 
-    /// The same for all databases. Those behind the end of the result have none.
+    /// How many keys each database has in some shards. Those behind the end of the result have none.
+    pub fn counts_in(&self, is_counted: impl Fn(ShardId) -> bool) -> Vec<KeyCount> {
+        self.entries.keys_by_database(|at| is_counted(ShardId(self.owned().start + at as u16)))
+    }
+
+    /// The same for all shards.
     pub fn all_counts(&self) -> Vec<KeyCount> {
-        let mut counts = self.entries.keys_by_database();
+        let mut counts = self.entries.keys_by_database(|_| true);
         if let Some((_, key)) = &self.reads.doomed {
             // It has expired, and the next operation removes it.
             let count = &mut counts[Database::of(key).0.index()];

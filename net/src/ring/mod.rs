@@ -93,7 +93,7 @@ use kernel::{Completion, Kernel, KernelOperation, Operands, ReceiveBuffers, Rece
 use listen::{Listener, WatchedDescriptor};
 use tls::TlsFault;
 
-use crate::system::{set_tcp_min_rto, tcp_acknowledged, unacknowledged};
+use crate::system::{has_hung_up, set_tcp_min_rto, tcp_acknowledged, unacknowledged};
 use crate::trust::TlsKeys;
 
 /// Size of a ring.
@@ -828,6 +828,11 @@ impl RingPort<'_> {
             .get(conn)
             .and_then(|place| place.fd.as_ref())
             .map_or(0, |fd| unacknowledged(&SockRef::from(fd)))
+    }
+
+    /// Whether the peer has closed at least its sending side, even if its last bytes are unread. A system call.
+    pub fn has_hung_up(&self, conn: ConnId) -> bool {
+        self.inner.places.get(conn).and_then(|place| place.fd.as_ref()).is_some_and(has_hung_up)
     }
 
     /// Reads a part of a file. [`RingEvent::FileRead`] returns it with the `tag`. The caller limits how many reads are

@@ -462,7 +462,7 @@ impl Session {
         if let CallEnd::Failed(text) = answer.end() {
             back.note(SessionNote::Error(text));
             if answer.aux != RemoteAnswer::OF_SCRIPT && is_outage(text) {
-                self.on_outage(back);
+                self.on_outage();
             }
         }
         let whole = if self.transaction.awaits_versions(slot) {

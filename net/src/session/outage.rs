@@ -13,9 +13,8 @@
 
 use gridkv_engine::command::{AtomicRole, Flags, Property, Spec};
 
-use super::{CallAccounts, CoreFacts, Multi, Session, SessionOrder};
+use super::{CallAccounts, Multi, Session, SessionOrder};
 use crate::errors::{ErrorCause, why_discarded};
-use crate::request::ShardSharing;
 
 /// The error of the writes behind such a command.
 pub const BEHIND_OUTAGE: &str = "TRYAGAIN the cluster has failed an earlier command of this pipeline; nothing was done";
@@ -61,9 +60,8 @@ impl Session {
 
     /// A command has got such an error.
     #[cold]
-    pub(super) fn on_outage(&mut self, back: &impl CoreFacts) {
-        let is_ordered = self.order.way != SessionOrder::PerKey && back.sharing() == ShardSharing::Logged;
-        self.outage.is_behind |= is_ordered;
+    pub(super) fn on_outage(&mut self) {
+        self.outage.is_behind |= self.order.way != SessionOrder::PerKey;
         self.update_plain();
     }
 

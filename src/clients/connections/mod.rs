@@ -6,7 +6,8 @@
 //!     └── one send per connection, the next when it is done; output beyond the bound stops the reading
 //! ```
 //!
-//! Replies of a turn leave together. What has arrived is run even if its client is gone, up to a command that blocks.
+//! Replies of a turn leave together. What has arrived is run even if its client is gone, up to a command that blocks,
+//! unless the node has stood still (`abandoned`).
 //!
 //! A stalled session is tried again when something that it waits for has changed: after output was sent, after an
 //! answer came, and every turn if it needs room in a lane or the memory of other clients. One whose time is over
@@ -19,6 +20,7 @@
 //! Not here: what commands mean (the session), who is admitted (`admission`), how much a client may hold (`limits`),
 //! and HTTP (`http`).
 
+mod abandoned;
 mod admission;
 mod blocked;
 mod ending;
@@ -28,6 +30,7 @@ mod limits;
 mod long;
 mod moves;
 mod pushes;
+mod relayed;
 mod returned;
 mod rights;
 mod streamed;
@@ -129,6 +132,8 @@ struct ClientConnection {
     out: Vec<u8>,
     /// Which parts of `out` wait for the gate.
     gated: GatedOutput,
+    /// Which wait until other nodes have its messages.
+    relays: relayed::AwaitedRelays,
     /// In the list of connections that wait for the gate.
     waits: bool,
     spare: Vec<u8>,
@@ -248,6 +253,8 @@ struct ConnectionTable {
     out_of_time: Vec<ConnId>,
     /// Connections whose output waits for the gate.
     waiting: Vec<ConnId>,
+    relaying: relayed::RelayingClients,
+    standstill: abandoned::StandstillLookout,
     /// Connections that are not read until the disk has caught up with the log.
     held_back: Vec<ConnId>,
     /// Connections whose replies wait for more of them, and since when the first one does.
@@ -440,6 +447,9 @@ impl Connections {
         let may_resume =
             !table.stalled.is_empty() && std::mem::replace(&mut table.resumed_at, gate.safe()) != gate.safe();
         table.look_at_gate(&gate);
+        if !table.relaying.is_empty() {
+            table.look_at_relays(core.state.borrow().messages.last_ended_relay());
+        }
         while !gate.is_congested()
             && let Some(id) = table.held_back.pop()
         {
@@ -739,6 +749,9 @@ impl ClientConnection {
             (self.kind, self.stalled) = (ConnectionKind::Refused, false);
             return None;
         };
+        if let Some(relay) = backplane.state.messages.take_relay_of(session.client().id) {
+            self.relays.add(relay, written);
+        }
         let (begun, open) = (session.client().commands.saturating_sub(begun), session.open_replies());
         #[cfg(debug_assertions)]
         if open == 0 {
@@ -787,22 +800,28 @@ impl ConnectionTable {
             }
             RingEvent::Accepted { conn, listener, peer, over_limit } => {
                 self.on_accepted(core, port, conn, listener, Some(peer), over_limit);
-                self.place_new(core, port, conn);
+                if !self.drop_if_of_backlog(core, port, conn) {
+                    self.place_new(core, port, conn);
+                }
             }
             RingEvent::AcceptedLocal { conn, listener, over_limit } => {
                 self.on_accepted(core, port, conn, listener, None, over_limit);
-                self.place_new(core, port, conn);
+                if !self.drop_if_of_backlog(core, port, conn) {
+                    self.place_new(core, port, conn);
+                }
             }
             RingEvent::Detached { conn, socket } => self.on_detached(core, conn, socket),
             RingEvent::Certified { conn, certificate } => self.on_certificate(core, port, conn, certificate),
             RingEvent::Eof { conn } => {
                 pushes::forget(core, conn);
+                core.state.borrow_mut().blocked.on_closing(conn);
                 let Some(conn) = live(&mut self.conns, conn) else { return };
                 conn.eof = true;
                 mark(&mut self.marked, conn);
             }
             RingEvent::Reset { conn: id } => {
                 pushes::forget(core, id);
+                core.state.borrow_mut().blocked.on_closing(id);
                 let Some(conn) = live(&mut self.conns, id) else { return };
                 let ConnectionKind::Resp(session) = &mut conn.kind else { return port.close(id) };
                 session.on_reset();
@@ -829,6 +848,7 @@ impl ConnectionTable {
 
     #[inline(always)]
     fn on_data(&mut self, core: &CoreParts<'_>, port: &mut RingPort<'_>, id: ConnId, bytes: &[u8]) {
+        let read_at = self.time_of_input(core, port);
         self.collect_messages(core, port);
         let limits = self.limits.present(self.budget.is_tight(), core);
         let Some(conn) = live(&mut self.conns, id) else { return };
@@ -842,7 +862,7 @@ impl ConnectionTable {
                 conn.client.last_active = state.now;
                 conn.given += bytes.len() as u64;
                 conn.memory.retry();
-                conn.read_at = *self.times.turn.get_or_insert_with(Instant::now);
+                conn.read_at = read_at;
                 let shared = (&mut self.questions, &mut self.unfinished, &*self.clients, limits);
                 let fed = conn.with_session(core, state, shared, &mut self.times, |session, backplane, out| {
                     session.feed(bytes, backplane, out);
@@ -1044,7 +1064,11 @@ impl ConnectionTable {
             }
             return;
         }
-        let leaves = if held { conn.gated.passing(gate) } else { conn.out.len() };
+        let mut leaves = if held { conn.gated.passing(gate) } else { conn.out.len() };
+        if !conn.relays.is_empty() {
+            let ended = core.state.borrow().messages.last_ended_relay();
+            leaves = self.relaying.let_go((id.to_bits(), &mut conn.relays), ended, leaves);
+        }
         if held {
             conn.gated.sent(leaves);
             if !conn.gated.is_empty() && !conn.waits {
@@ -1082,7 +1106,7 @@ impl ConnectionTable {
                 }
                 (
                     session.is_finished() && !refusing && self.ending.is_none() || session.waits_in_vain(conn.eof),
-                    session.is_stalled() || session.is_waiting(),
+                    session.is_stalled() || session.is_waiting() || !conn.relays.is_empty(),
                 )
             }
             ConnectionKind::Http(page) => {
@@ -1116,6 +1140,7 @@ impl ConnectionTable {
             stranger: None,
             out: Vec::new(),
             gated: GatedOutput::default(),
+            relays: relayed::AwaitedRelays::default(),
             waits: false,
             spare: Vec::new(),
             marked: false,

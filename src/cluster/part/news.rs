@@ -1,5 +1,6 @@
 //! A core and the control plane: adopts maps and other news, and reports what the machines have reached.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use gridkv_cluster::ids::NodeNo;
@@ -156,11 +157,30 @@ impl ClusterPart {
         state.tell_eviction();
         self.routes.on_map(now.mono, links, map, me, self.shards.view().owned.clone());
         let is_first = !self.is_logged();
+        if state.settings.config.notify_keyspace_events.is_on() {
+            self.doubt_events(state, map);
+        }
         self.shards.on_map(now, &mut state.store, map.clone(), me, &mut self.out);
         if is_first {
             self.tell_return();
         }
         self.tell_alive(state);
+    }
+
+    /// A primary publishes the events of a write at its commit. So they may be lost if the next map replaces it.
+    fn doubt_events(&self, state: &mut CoreState, next: &Map) {
+        let (Some(log), view) = (self.shards.log(), self.shards.view()) else { return };
+        let primaries = (0..).zip(view.map.placements.iter().zip(&next.placements));
+        let mut deposed = BTreeSet::new();
+        for (shard, (old, _)) in primaries.filter(|(_, (old, new))| old.primary != new.primary) {
+            let copy = view.owned.contains(&shard).then(|| log.copy(ShardId(shard)));
+            if old.primary != view.me {
+                deposed.insert(old.primary);
+            } else if copy.is_some_and(|copy| copy.applied > copy.commit.index) {
+                state.messages.lose_events();
+            }
+        }
+        deposed.into_iter().for_each(|node| state.messages.on_deposed(node.0));
     }
 
     /// Replaces the empty stores by new ones with the hash seed of the cluster that this node joins, because
@@ -184,7 +204,7 @@ impl ClusterPart {
     pub(crate) fn become_solo(&mut self, state: &mut CoreState) -> Option<ControlInput> {
         let is_through = self.requests.under_way() == 0 && self.waiting.is_empty() && !self.paused.holds();
         let is_due = self.solo_after.is_some() && is_through && !state.store.recorder().has_changes();
-        let log = self.shards.log_mut().filter(|_| is_due)?;
+        let log = self.shards.log_mut().filter(|_| is_due && !state.flushes.awaits_spanning())?;
         let epoch = self.solo_after.take_if(|_| log.is_idle() && log.locked_shard(&mut state.store).is_none())?;
         log.set_solo(&mut state.store, true);
         state.solo = true;

@@ -24,6 +24,7 @@
 //! | `ending` | what its end needs, whatever its kind |
 //! | `plan` | what a command does to the data |
 //! | `memory` | its memory for clients |
+//! | `reply_window` | how many long replies a core may have ordered |
 //! | `refusals` | its reply if a node is full |
 //! | `replies` | accounting it, and the way of its reply |
 //!
@@ -43,6 +44,7 @@ mod plan;
 mod polls;
 mod refusals;
 mod replies;
+mod reply_window;
 mod returned_reads;
 mod runner;
 mod runs;
@@ -72,6 +74,7 @@ pub(crate) use direct::{OrderReply, ShardOrder, ShareAnswer, ShareKind, ShareRep
 pub(crate) use held::{HeldRequest, LineErrand, layout_of};
 pub(crate) use memory::need_of_copies;
 pub(crate) use replies::{AskedRequest, EndedRequests, RequestReplies};
+pub(crate) use reply_window::{ReplyWindow, WINDOW_BYTES};
 pub(crate) use runs::{CarriedRun, REPLY_LOST as RUN_REPLY_LOST, keys_of_run, may_join_run, terms_of_calls};
 
 use crate::config::MAX_REPLICATED_VALUE;

@@ -131,6 +131,14 @@ impl RequestRunner for LogRunner<'_> {
         piece.end
     }
 
+    fn only_reads(&mut self, piece: &[u8]) -> bool {
+        encoding::with_start(
+            piece,
+            None,
+            |request| matches!(request, Ok(LoggedRequest::Run(bytes)) if runs::only_reads(bytes)),
+        )
+    }
+
     fn needs_remote_reads(&mut self, store: &mut Store, piece: &[u8]) -> bool {
         LogRunner::runs_on_loan(store, piece)
     }

@@ -322,6 +322,11 @@ impl Settings {
         }
     }
 
+    /// Whether its operator has started the node with a `maxmemory`.
+    pub(crate) fn has_own_memory_limit(&self) -> bool {
+        self.facts.first.max_memory > 0 && !self.facts.first.is_memory_automatic
+    }
+
     /// Whether a changeable setting was set since the start.
     fn is_changed(&self, place: usize) -> bool {
         self.serials[place] > 0 || written(place, &self.config) != written(place, &self.facts.first)
@@ -447,7 +452,8 @@ impl Settings {
 }
 
 /// Further names of parameters, of Valkey or of an old Redis.
-const OTHER_NAMES: [(&str, &str); 3] = [
+const OTHER_NAMES: [(&str, &str); 4] = [
+    ("node-maxmemory", "maxmemory"),
     ("min-slaves-to-write", "min-replicas-to-write"),
     ("commandlog-execution-slower-than", "slowlog-log-slower-than"),
     ("commandlog-slow-execution-max-len", "slowlog-max-len"),

@@ -147,6 +147,7 @@ async fn change(core: &CoreRc, change: LayoutChange<'_>) -> Result<GroupLayout, 
     let (end, last_error) = match places {
         TxnPlaces::Cores(cores) => (TxnCoordinator::new(cores, 1, planted).run(&mut work).await, cores.take_error()),
         TxnPlaces::Shards(_) => {
+            let _spanning = flushes.begin_spanning().ok_or_else(|| LayoutFailure::Passing(LATE.into()))?;
             let timeout = TIMEOUTS * core.replicated_log().map_or(0, |log| log.limits().timeout_ms);
             let mut coordinator =
                 TxnCoordinator::new(ShardHost::new(core, Level::Quorum, TxnTry::CHANGES_LAYOUT), timeout, planted);

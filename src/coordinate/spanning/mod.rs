@@ -7,6 +7,7 @@
 //! | the same, and all only read | the same, and then a check, without locks | `commands` |
 //! | a script, `RENAME`, `LMOVE`, `…STORE`, `SORT`, `KEYS` | values come here, and changes go back | `values` |
 //! | `FLUSHALL`, `FLUSHDB` | nothing | `flush` |
+//! | `KEYS`, `DBSIZE` over cores | nothing | `moment` |
 //! | the moment of a backup | nothing | `capture` |
 //! | a change of the rules of `together` | the keys that move | `layout` |
 //!
@@ -25,6 +26,7 @@ mod guesses;
 mod host;
 pub(crate) mod layout;
 mod lines;
+mod moment;
 mod remote_reads;
 mod ticket;
 mod values;
@@ -43,6 +45,7 @@ use gridkv_net::resp::Writer;
 
 pub(crate) use flush::{flush, flush_cores};
 pub(super) use host::ShardHost;
+pub(crate) use moment::at_one_moment;
 
 use super::round::{RoundResults, WorkRound};
 use super::work::PlacedWork;
@@ -184,6 +187,10 @@ pub(super) fn note_use(core: &CoreRc, placed: &PlacedWork, undeclared: &mut dyn 
 /// Runs a transaction in its turn at the keys that it locks, and counts it.
 async fn transact(core: &CoreRc, mut host: ShardHost<'_>, keys: LineKeys, work: &mut impl TxnWork) -> TxnOutcome {
     let TurnInLines { place, began, is_stuck } = CoreLines::of(core).join(keys).await;
+    let Some(_spanning) = core.topology.flushes.begin_spanning() else {
+        place.leave(false);
+        return (TxnEnd::Unreachable, Some(WorkError::NoLog));
+    };
     let timeout = core.replicated_log().map_or(0, |log| log.limits().timeout_ms);
     // The time in a line that moves does not count, so nobody starves. Behind a stuck lock each waits only once.
     let waited = if is_stuck { began.elapsed().as_millis() as u64 } else { 0 };

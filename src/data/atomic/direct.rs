@@ -94,6 +94,7 @@ impl ScriptRunner {
             client: Arc::new(OF_CLUSTER.clone()),
             accounted: 0.into(),
             tracking: None,
+            allowance: super::ReplyAllowance::ANY,
         };
         ScriptRunner { work, runs: vec![RunSoFar::default(); cores], served_for: Duration::ZERO, inner_key: Vec::new() }
     }
@@ -184,6 +185,7 @@ impl CoreState {
         }
         let end = CallEnd::of_reply(&out[start..]);
         self.accounts().account(sender, spec, &|| slowlog::shown(args), Some(took.into()), end);
+        self.serve_waiters();
         Ok(took)
     }
 

@@ -56,7 +56,8 @@ pub(crate) use remote_keys::{ROUND_SLICE, RemoteKeys, RemoteKeysRun, SEQUENCED_S
 pub(crate) use scratch::foresee;
 pub(crate) use steps::run;
 pub(crate) use work::{
-    AtomicWork, DeferredCommand, MessageTurn, ROUND_BYTES, WorkHalt, WorkResult, in_database, read_result, write_result,
+    AtomicWork, DeferredCommand, MessageTurn, ROUND_BYTES, ReplyAllowance, WorkHalt, WorkResult, in_database,
+    read_result, write_result,
 };
 
 /// The scratch store and the interpreter of a core. Each is made at its first use, and is lost in a panic.

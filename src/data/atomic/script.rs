@@ -225,6 +225,9 @@ pub(super) fn run(
                 ScriptEnd::Interrupted => return Err(own.why_stop().unwrap_or(ScriptStop::OutOfTime)),
                 ScriptEnd::OutOfMemory => return Err(ScriptStop::AtLimit(TOO_LARGE.into())),
             }
+            if out.len() > work.allowance.bytes() && !work.is_transaction {
+                return Err(WorkHalt::Cramped(out.len()).into());
+            }
             let need = MemoryNeed::of(out.len() - start + calls.message_bytes);
             if let Some(budget) = budget.filter(|_| need.bytes > FREE_BYTES || work.is_transaction)
                 && !budget.grant(&mut result.counted, need, Urgency::Next)

@@ -113,7 +113,11 @@ impl KeyReach for WorkSteps<'_, '_, '_> {
         }
         // A script can give any error as its own.
         let reply = if role == AtomicRole::Script { &[][..] } else { &out[start..] };
-        reach.own.after_step(spec, reply).map_err(WorkHalt::refused)
+        reach.own.after_step(spec, reply).map_err(WorkHalt::refused)?;
+        match work.is_transaction && out.len() > work.allowance.bytes() && reach.own.may_undo() {
+            true => Err(WorkHalt::Cramped(out.len())),
+            false => Ok(()),
+        }
     }
 }
 

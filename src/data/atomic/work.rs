@@ -7,7 +7,9 @@
 //!            with messages also         5 as 1, with a first field: the ticket of its messages; empty if unheard
 //!                                       6 fields: the keys that its scripts have used, and any other result
 //!            if it is monitored also    7 fields: the lines of its scripts, and any other result
-//!   flags    protocol │ is a transaction │ its limits │ is read-only │ [1, for a cache [signature]]
+//!            with an allowance also     8 u32: the length of a reply that exceeds it
+//!   flags    protocol │ kind │ its limits │ is read-only │ [1, for a cache [signature]]
+//!   kind     its allowance in 7 bits, and whether it is a transaction
 //!   limits   0 none │ 1 a client's │ 2 a client's, and it is monitored
 //! ```
 
@@ -48,6 +50,26 @@ const TOO_LARGE: &str = "ERR work over several shards may have 1,048,576 keys an
     admin upgrade`), use 65,535 undeclared keys, read 48 MiB or get 64 MiB of replies from a shard, and list a \
     database of 200,000 keys; nothing was done: work in several calls";
 
+/// The longest reply that the sender of some work has room for, in steps of at most a quarter. A primary of cluster
+/// version 10 knows only [`ReplyAllowance::ANY`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ReplyAllowance(u8);
+
+impl ReplyAllowance {
+    pub(crate) const ANY: ReplyAllowance = ReplyAllowance(0);
+    /// 32 KiB, for which no room is made.
+    pub(crate) const SHORT: ReplyAllowance = ReplyAllowance(52);
+
+    pub(crate) fn at_least(bytes: usize) -> ReplyAllowance {
+        (Self::SHORT.0..128).map(ReplyAllowance).find(|it| it.bytes() >= bytes).unwrap_or(Self::ANY)
+    }
+
+    #[inline]
+    pub(crate) fn bytes(self) -> usize {
+        if self == Self::ANY { usize::MAX } else { usize::from(4 + (self.0 & 3)) << (self.0 >> 2) }
+    }
+}
+
 /// A transaction, or a single command.
 #[derive(Debug)]
 pub(crate) struct AtomicWork {
@@ -72,6 +94,7 @@ pub(crate) struct AtomicWork {
     /// How many of its commands earlier tries have accounted. The next try repeats them, and does not account them.
     pub(crate) accounted: AtomicUsize,
     pub(crate) tracking: Option<TrackedWork>,
+    pub(crate) allowance: ReplyAllowance,
 }
 
 /// A command that the client's node runs when the work is safe.
@@ -168,6 +191,8 @@ pub(crate) enum WorkHalt {
     TooLarge,
     /// The primary has not compiled one of the scripts.
     NoSource,
+    /// Its reply has at least so many bytes, which exceeds its allowance.
+    Cramped(usize),
     /// A direct script does what needs a task.
     NeedsTask,
     /// A script needs the answer to this.
@@ -219,9 +244,10 @@ impl AtomicWork {
         WorkPart::new(Runner { sender: CallSender::Known(&self.client), ..runner }, terms, self.packed.len())
     }
 
-    pub(crate) fn to_bytes(&self, has_sources: bool) -> Vec<u8> {
+    pub(crate) fn to_bytes(&self, has_sources: bool, allowance: ReplyAllowance) -> Vec<u8> {
         let limits = u8::from(self.is_limited) << u8::from(self.is_monitored);
-        let flags = [self.protocol.flag(), self.is_transaction.into(), limits, self.is_read_only.into()];
+        let flags =
+            [self.protocol.flag(), allowance.0 << 1 | u8::from(self.is_transaction), limits, self.is_read_only.into()];
         let tracking = self
             .tracking
             .iter()
@@ -243,7 +269,8 @@ impl AtomicWork {
     /// expired ones.
     pub(crate) fn has_long_inputs(mut bytes: &[u8], store: &mut Store) -> bool {
         let mut is_long = false;
-        if let (Some([_, 0, ..]), Some(packed)) = (take_field(&mut bytes), take_field(&mut bytes))
+        if let (Some([_, kind, ..]), Some(packed)) = (take_field(&mut bytes), take_field(&mut bytes))
+            && kind & 1 == 0
             && is_sound(packed).is_ok()
         {
             Transaction::each_command(packed, |spec, args| is_long |= spec.has_long_inputs(args, store, 0));
@@ -252,7 +279,7 @@ impl AtomicWork {
     }
 
     pub(crate) fn read(bytes: &[u8]) -> Option<AtomicWork> {
-        let [&[protocol, transaction, limited, read_only, ref tracking @ ..], packed, name, rules, ref texts @ ..] =
+        let [&[protocol, kind, limited, read_only, ref tracking @ ..], packed, name, rules, ref texts @ ..] =
             fields(bytes)?[..]
         else {
             return None;
@@ -268,7 +295,8 @@ impl AtomicWork {
         let sources = texts.iter().filter_map(|text| Some(ScriptSource::new(super::script::name_of(text).ok()?, text)));
         Some(AtomicWork {
             packed: packed.to_vec(),
-            is_transaction: transaction != 0,
+            is_transaction: kind & 1 == 1,
+            allowance: ReplyAllowance(kind >> 1),
             is_direct: false,
             protocol: Protocol::from_flag(protocol),
             is_limited: limited != 0,
@@ -298,9 +326,12 @@ impl WorkHalt {
                  it outside the script"
             ),
             WorkHalt::TooLarge => TOO_LARGE.into(),
-            WorkHalt::Beyond(_) | WorkHalt::Locked | WorkHalt::NoSource | WorkHalt::NeedsTask | WorkHalt::Asks(_) => {
-                "TRYAGAIN the cluster has changed meanwhile; nothing was done".into()
-            }
+            WorkHalt::Beyond(_)
+            | WorkHalt::Locked
+            | WorkHalt::NoSource
+            | WorkHalt::NeedsTask
+            | WorkHalt::Asks(_)
+            | WorkHalt::Cramped(_) => "TRYAGAIN the cluster has changed meanwhile; nothing was done".into(),
         }
     }
 }
@@ -328,6 +359,9 @@ pub(crate) fn write_result(result: Result<WorkResult, WorkHalt>, may_span: bool)
             Ok([vec![kind], joined(ticket.into_iter().chain([reply]).chain(commands))].concat())
         }
         Err(WorkHalt::NoSource) => Ok(vec![2]),
+        Err(WorkHalt::Cramped(bytes)) => {
+            Ok([&[8][..], &u32::try_from(bytes).unwrap_or(u32::MAX).to_le_bytes()].concat())
+        }
         Err(WorkHalt::Beyond(_) | WorkHalt::AllShards(_)) if may_span => Ok(vec![3]),
         Err(WorkHalt::Locked) if may_span => Ok(vec![4]),
         Err(halt) => Err(halt.into_text()),
@@ -357,6 +391,7 @@ pub(crate) fn read_result(bytes: &[u8]) -> Result<WorkResult, WorkHalt> {
         [2] => return Err(WorkHalt::NoSource),
         [3] => return Err(WorkHalt::Beyond(Vec::new())),
         [4] => return Err(WorkHalt::Locked),
+        &[8, a, b, c, d] => return Err(WorkHalt::Cramped(u32::from_le_bytes([a, b, c, d]) as usize)),
         _ => None,
     };
     let unreadable = "UNKNOWN the reply of another node cannot be read: read to find out";
@@ -426,6 +461,7 @@ mod tests {
         let words = [&b"evalsha"[..], &[b'a'; 40], b"1", b"key", b"argument"];
         let work = AtomicWork {
             tracking: None,
+            allowance: ReplyAllowance::ANY,
             is_direct: false,
             packed: gridkv_net::request::packed::packed(&[(command::resolve(&words).unwrap(), &words)]),
             is_transaction: false,
@@ -439,9 +475,14 @@ mod tests {
             client: Arc::new(OF_CLUSTER.clone()),
             accounted: 0.into(),
         };
+        let cramped =
+            [work.to_bytes(false, ReplyAllowance::SHORT), write_result(Err(WorkHalt::Cramped(7)), true).unwrap()];
+        assert_eq!(AtomicWork::read(&cramped[0]).map(|work| work.allowance.bytes()), Some(32 << 10));
+        assert!(matches!(read_result(&cramped[1]), Err(WorkHalt::Cramped(7))));
+        assert_recorded("work-11.txt", &cramped, |bytes, to| to.extend(bytes));
         let samples = [
-            work.to_bytes(true),
-            AtomicWork { is_transaction: true, user: None, ..work }.to_bytes(false),
+            work.to_bytes(true, ReplyAllowance::ANY),
+            AtomicWork { is_transaction: true, user: None, ..work }.to_bytes(false, ReplyAllowance::ANY),
             write_result(Ok(WorkResult { reply: b":1\r\n".to_vec(), ..WorkResult::default() }), false).unwrap(),
             result_with(4, &[b"time"]),
             write_result(Err(WorkHalt::NoSource), false).unwrap(),

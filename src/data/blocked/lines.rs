@@ -140,6 +140,14 @@ impl WaitingLines {
         }
         self.look(call, turn.key);
     }
+
+    /// Ends the turn of a call that has its reply. The last call of a line stays until it [leaves](Self::leave).
+    pub(crate) fn end_last_turn(&mut self, call: &BlockedCall, turn: LineTurn) {
+        self.end_turn(call, turn, false);
+        if let Some(line) = self.lines.get_mut(&LineName::of(call, turn.key)).filter(|line| line.calls.len() > 1) {
+            line.calls.remove(&call.ticket);
+        }
+    }
 }
 
 #[cfg(debug_assertions)]

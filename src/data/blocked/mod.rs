@@ -11,12 +11,14 @@
 //! |---|---|
 //! | `call` | who may make an attempt for a call, or end it |
 //! | `lines` | whose turn it is at a key |
+//! | `at_once` | which calls are served before the next command |
 //! | `probe` | what the keys of many shards have, which are asked side by side |
 //! | `callers` | who gets the reply, and when its time is over |
 //! | `reply` | what the reply to an attempt means |
 //!
 //! Not here: making attempts and delivering replies (`turn/blocked/`).
 
+mod at_once;
 pub(crate) mod call;
 pub(crate) mod callers;
 pub(crate) mod lines;
@@ -83,6 +85,10 @@ pub(crate) enum BlockedWork {
     Done(Arc<BlockedCall>, Option<AttemptReply>),
     /// For any core: nobody takes this reply, so its elements go back.
     Undo(Arc<BlockedCall>, AttemptReply),
+    /// The call has got this turn between two commands, and could not use it there.
+    Turn(Arc<BlockedCall>, LineTurn),
+    /// It has got its reply there.
+    Served(Arc<BlockedCall>, AttemptReply),
     /// The reply to an attempt of this core.
     Tried(usize, AttemptReply),
     /// Opens the lines of [`BlockedCalls::retried`].

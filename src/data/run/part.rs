@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use gridkv_engine::Millis;
-use gridkv_engine::command::{Flags, PatternKey, PatternReader, PatternValueSink, Spec};
+use gridkv_engine::command::{AtomicRole, Flags, PatternKey, PatternReader, PatternValueSink, Spec};
 use gridkv_engine::hash::KeyHash;
 use gridkv_engine::hlc::Hlc;
 use gridkv_engine::store::{PermitStep, Store, StoreError};
@@ -66,6 +66,8 @@ pub(crate) struct WorkPart<'a> {
     /// How many were open when that of the running script began.
     script_attempt: Option<u8>,
     at_limit: AtLimit,
+    /// Whether the running transaction has neither a write nor a script.
+    only_reads: bool,
     /// The bytes of the running transaction.
     transaction_bytes: usize,
     /// The open attempt is a rehearsal, which ends by itself before it holds too much.
@@ -101,6 +103,7 @@ impl<'a> WorkPart<'a> {
             attempts: 0,
             script_attempt: None,
             at_limit,
+            only_reads: false,
             transaction_bytes: 0,
             is_rehearsal,
             sample,
@@ -160,6 +163,8 @@ impl<'a> WorkPart<'a> {
             _ if transaction.0.any(|spec, _| whole::writes(spec)) => AtLimit::Discarded,
             _ => AtLimit::GoesOn,
         };
+        let may_write = |spec: &Spec| whole::writes(spec) || spec.atomic_role() == AtomicRole::Script;
+        self.only_reads = self.at_limit == AtLimit::GoesOn && !transaction.0.any(|spec, _| may_write(spec));
         self.transaction_bytes = transaction.1;
         if self.at_limit == AtLimit::Guarded {
             self.begin_attempt(false);
@@ -185,6 +190,11 @@ impl<'a> WorkPart<'a> {
             _ => {}
         }
         Ok(())
+    }
+
+    /// Whether the running transaction would leave no change if it halted now.
+    pub(crate) fn may_undo(&self) -> bool {
+        self.only_reads || matches!(self.at_limit, AtLimit::Discarded | AtLimit::Guarded | AtLimit::Undone)
     }
 
     fn has_rewritten_too_much(&self) -> bool {

@@ -148,6 +148,9 @@ impl CoreState {
                     whole = step.map(|step| (step, self.store.budget_mut().lift_limits()));
                 }
                 self.run_frame(run, (home, &frame), &mut args, &mut replies);
+                if whole.is_none() {
+                    self.serve_waiters();
+                }
             }
             if is_tiered {
                 // Values from disk give way now, so that the next write need not search for others.
@@ -183,6 +186,7 @@ impl CoreState {
         if let Some(limits) = limits {
             self.store.budget_mut().restore_limits(limits);
             self.store.keep_arrivals(self.now);
+            self.serve_waiters();
         }
     }
 

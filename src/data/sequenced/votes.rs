@@ -189,7 +189,7 @@ impl CoreState {
             reply_bytes += if is_tight { bytes.min(PIECE) } else { 0 };
         }
         fits(reply_bytes, costs::work_of(store, now, spec, args))
-            && !(spec.may_be_prepared(args) && spec.is_prepared(args, store, now, None) == Some(false))
+            && !(spec.may_be_prepared(args) && spec.needs_preparation(args, store, now, None))
             && (!is_whole || self.promise_room(spec, args))
     }
 

@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use futures_lite::FutureExt;
 use gridkv_cluster::quorum::Level;
-use gridkv_engine::command::{self, Spec};
+use gridkv_engine::command;
 use gridkv_net::frame::FrameHead;
 use gridkv_net::request::{MOST_SPANNING_KEYS, Request};
 
@@ -22,8 +22,6 @@ use crate::data::blocked::probe::ProbeAim;
 use crate::data::blocked::reply::AttemptReply;
 use crate::data::blocked::{ATTEMPT_SLOT, AttemptPurpose, BlockedWork};
 use crate::data::pace::LONG_WORK_SLICE;
-use crate::data::replies::RespReply;
-use crate::data::terms::ReplyTerms;
 use crate::error::PANIC_REPLY;
 use crate::users::address::{APPLICATION, ClientLabel};
 use crate::{cluster, executor};
@@ -98,7 +96,11 @@ impl BlockedStep<'_> {
                 && !self.state.store.exists(hash, args[1], self.state.now)
             {
                 // This checks the arguments, and names no key of that core.
-                return Ok(self.run_here(call, spec, &[&args[..2], &args[1..2], &args[3..]].concat(), number));
+                return Ok(self.state.attempt_here(
+                    call,
+                    (spec, &[&args[..2], &args[1..2], &args[3..]].concat()),
+                    number,
+                ));
             }
             coordinate_attempt(self.core, call.clone(), args, number);
         } else if !self.state.solo {
@@ -106,26 +108,9 @@ impl BlockedStep<'_> {
         } else if self.state.waits(hash, &request) {
             self.state.wait_here(head, request);
         } else {
-            return Ok(self.run_here(call, spec, args, number));
+            return Ok(self.state.attempt_here(call, (spec, args), number));
         }
         Ok(None)
-    }
-
-    fn run_here(
-        &mut self,
-        call: &BlockedCall,
-        spec: &'static Spec,
-        args: &[&[u8]],
-        number: usize,
-    ) -> Option<AttemptReply> {
-        let (began, mut bytes, budget) = (Instant::now(), Vec::new(), self.state.mesh.budget().clone());
-        let terms = &mut ReplyTerms::new(call.terms.client.map(|_| &budget), true);
-        let reply = &mut RespReply::new(call.terms.protocol, &mut bytes);
-        let aux = self.state.runner().call(spec, args, terms, reply);
-        call.add_work(began.elapsed());
-        let Some(rest) = terms.rest.take() else { return Some(AttemptReply::new(bytes, &budget).with_aux(aux)) };
-        self.state.blocked.write_later(call, number, bytes, rest);
-        None
     }
 
     /// Works on the next long reply for a slice. Returns whether there was one.

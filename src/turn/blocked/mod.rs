@@ -103,6 +103,8 @@ impl BlockedStep<'_> {
             BlockedWork::Leave(call) => self.leave(&call),
             BlockedWork::Done(call, reply) => self.on_done(call, reply),
             BlockedWork::Undo(call, reply) => self.undo(call, reply),
+            BlockedWork::Turn(call, turn) => self.take_turn(call, turn),
+            BlockedWork::Served(call, reply) => self.finish(call, Some(reply)),
             BlockedWork::Tried(number, reply) => {
                 let (call, purpose) = self.state.blocked.attempts.remove(number);
                 self.on_reply(call, purpose, reply);

@@ -133,13 +133,17 @@ impl BlockedStep<'_> {
             let next = if blocked.pause.is_none() { blocked.lines.next_turn(supply) } else { None };
             let Some((call, turn)) = next else { return any };
             any = true;
-            if call.writes() && self.state.following.is_on() {
-                self.on_turn_over(call, turn, AttemptReply::error(NOW_A_REPLICA));
-            } else if self.is_behind_other_shards(&call, turn.key) {
-                self.attempt_up_to(&call, turn.key + 1, AttemptPurpose::WokenWithEarlier(turn));
-            } else {
-                self.attempt_in_turn(&call, turn);
-            }
+            self.take_turn(call, turn);
+        }
+    }
+
+    pub(super) fn take_turn(&mut self, call: Arc<BlockedCall>, turn: LineTurn) {
+        if call.writes() && self.state.following.is_on() {
+            self.on_turn_over(call, turn, AttemptReply::error(NOW_A_REPLICA));
+        } else if self.is_behind_other_shards(&call, turn.key) {
+            self.attempt_up_to(&call, turn.key + 1, AttemptPurpose::WokenWithEarlier(turn));
+        } else {
+            self.attempt_in_turn(&call, turn);
         }
     }
 

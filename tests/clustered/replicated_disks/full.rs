@@ -144,7 +144,7 @@ fn hashes_that_fill_the_memory_fit_again_after_a_restart_and_a_refusal_names_the
     let after = info(&cluster.nodes[2], "memory", "used_memory:");
     assert!(after <= before, "{before} bytes, then {after}");
 
-    assert_eq!(ask(&mut cluster.nodes[2].connect(), "CONFIG SET maxmemory 3mb"), Reply::ok());
+    assert_eq!(ask(&mut cluster.nodes[2].connect(), "CONFIG SET node-maxmemory 3mb"), Reply::ok());
     for line in [
         "SET # v",
         "SADD # v",

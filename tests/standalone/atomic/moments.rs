@@ -149,3 +149,24 @@ fn assert_notices_passing_keys(node: &Node) {
         }
     }
 }
+
+#[test]
+fn keys_and_dbsize_find_each_key_once_while_it_is_renamed() {
+    let (node, is_over) = (Node::with_cores(4), &AtomicBool::new(false));
+    let (mut reader, mut writer) = (node.connect(), node.connect());
+    one_reply(&mut writer, "SET a# 1");
+    let renames = [for_each_key("RENAME a# b#"), for_each_key("RENAME b# a#")].concat();
+    let renames = Vec::from_iter(renames.iter().map(|line| words(line)));
+    std::thread::scope(|scope| {
+        let _end = RaiseOnDrop(is_over);
+        scope.spawn(|| {
+            while !is_over.load(Ordering::Relaxed) {
+                assert!(writer.pipeline(&renames).iter().all(|reply| *reply == Reply::ok()));
+            }
+        });
+        for _ in 0..200 {
+            assert_eq!(ask(&mut reader, "KEYS *").elements().len(), KEYS);
+            assert_eq!(ask(&mut reader, "DBSIZE"), Reply::Integer(KEYS as i64));
+        }
+    });
+}

@@ -319,3 +319,20 @@ fn a_pause_holds_commands_back_until_it_ends() {
     assert_eq!(run(node, "CLIENT PAUSE 100; GET a"), "OK; 1");
     assert!(began.elapsed() >= Duration::from_millis(100));
 }
+
+#[test]
+fn a_waiting_client_is_served_before_the_next_command() {
+    for node in [Node::with_cores(1), Node::with_cores(2)] {
+        for key in KEYS {
+            for (wait, writes, replies, served) in [
+                ("BLPOP K 0", "RPUSH K x; LPOP K", "1; nil", "K x"),
+                ("BLPOP K 0", "EVAL return(redis.call('RPUSH',KEYS[1],'x')) 1 K; DEL K", "1; 0", "K x"),
+                ("BZPOPMIN K 0", "MULTI; ZADD K 1 x; EXEC; ZCARD K", "OK; QUEUED; 1; 0", "K x 1"),
+            ] {
+                let mut client = blocked(&node, &wait.replace(" K", &format!(" {key}")));
+                assert_eq!(run(&node, &writes.replace(" K", &format!(" {key}"))), replies, "{key}: {writes}");
+                assert_eq!(next(&mut client), served.replace('K', key));
+            }
+        }
+    }
+}

@@ -71,7 +71,7 @@ pub(super) fn set_limit(nodes: &mut NodeProcesses, of: &[usize], bytes: u64) -> 
         if bytes > 0 && used(nodes, at).is_some_and(|used| used > bytes / 4 * 3) {
             return Err(RunFailure::Usage(format!("node {at} is nearly full already: raise --maxmemory")));
         }
-        prepare(nodes, at, &[format!("CONFIG SET maxmemory {bytes}")])?;
+        prepare(nodes, at, &[format!("CONFIG SET node-maxmemory {bytes}")])?;
         nodes.set_own(at, (bytes > 0).then(|| format!("--maxmemory={bytes}")));
     }
     Ok(())

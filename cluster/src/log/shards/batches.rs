@@ -360,13 +360,13 @@ impl LogShards {
             (1..=parts).map(|nth| PartTag { weight: if nth < parts { 1 } else { share.weight - parts + 1 }, ..share });
         for ((home, id, reply), tag) in replies.into_iter().zip(tags.by_ref()) {
             self.step(usize::from(home.0 - first), driver, |shard, cx, requests, runner| {
-                shard.on_part(cx, requests, tag, Some((id, reply)));
+                shard.on_part(cx, requests, tag, Some((id, reply)), runner);
                 shard.follow_up(cx, requests, runner)
             });
         }
         while let Some((shard, tag)) = self.core.batch.held.pop().zip(tags.next()) {
             self.step(usize::from(shard.0 - first), driver, |shard, cx, requests, runner| {
-                shard.on_part(cx, requests, tag, None);
+                shard.on_part(cx, requests, tag, None, runner);
                 shard.follow_up(cx, requests, runner)
             });
         }

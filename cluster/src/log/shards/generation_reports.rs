@@ -43,6 +43,13 @@ pub(super) struct GenerationReporter {
     waits: [Option<((u64, u64), Millis)>; 2],
 }
 
+impl GenerationReporter {
+    /// So much time of a busy core is no stall.
+    pub(super) fn postpone(&mut self, ms: Millis) {
+        self.waits.iter_mut().flatten().for_each(|(_, since)| *since += ms);
+    }
+}
+
 impl LogShards {
     /// Reports on a generation that is ending, as soon as all primaries of this core can. If the generation may end
     /// without some of them, the others report after a while.

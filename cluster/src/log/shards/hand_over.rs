@@ -238,8 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reply_that_no_record_keeps_is_lost_in_a_failover_and_never_in_a_hand_over() {
-        assert!(unanswered_after_change(world_with_replies_of(2000)) > 0);
+    fn a_hand_over_loses_no_reply() {
         for bytes in [2000, 3 << 20] {
             let mut world = world_with_replies_of(bytes);
             assert!((0..1000).any(|ms| {

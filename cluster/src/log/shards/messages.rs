@@ -16,7 +16,9 @@ use crate::log::api::RequestRunner;
 use crate::log::first_reads;
 use crate::log::links::LinkIndex;
 use crate::log::shard::SectionSource;
-use crate::log::wire::{BatchHead, Forward, LogSection, LogWireError, PayloadPart, StreamPlace, StreamedRecord};
+use crate::log::wire::{
+    BatchHead, Forward, LogSection, LogWireError, PayloadPart, ReplyKind, StreamPlace, StreamedRecord,
+};
 use crate::outbox::Outbox;
 use crate::planted::Bug;
 
@@ -158,6 +160,7 @@ impl LogShards {
         match *section {
             LogSection::Part(ref part) => self.on_part(driver, &source, at, part)?,
             LogSection::Reply { id, index, kind, bytes } => {
+                self.confirm_reply(source.link, (at, term), section);
                 self.step(at, driver, |shard, cx, requests, _| {
                     shard.on_reply(cx, (requests, id), (LogPosition { term, index }, kind), bytes);
                     false
@@ -198,6 +201,14 @@ impl LogShards {
         Ok(())
     }
 
+    /// Answers a reply whose record waits for that.
+    #[inline]
+    fn confirm_reply(&mut self, link: LinkIndex, (at, term): (usize, u64), reply: &LogSection<'_>) {
+        if let LogSection::Reply { id, kind: ReplyKind::Ahead, .. } = *reply {
+            self.core.links.send(link, self.shards[at].id, term, &LogSection::HasReply { id });
+        }
+    }
+
     /// Keeps a part of a long request or reply, and gives the whole to its shard after the last.
     #[cold]
     fn on_part(
@@ -218,6 +229,7 @@ impl LogShards {
             return Ok(());
         };
         let (_, term, section) = LogSection::read(&mut { part.bytes })?;
+        self.confirm_reply(source.link, (at, term), &section);
         self.step(at, driver, |shard, cx, requests, _| {
             shard.on_long_section(cx, requests, (source.from, term, &section), bytes);
             true

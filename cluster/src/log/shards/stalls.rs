@@ -2,16 +2,20 @@
 //!
 //! The time in which a request waits for a busy core does not count against its deadline, as on a single node. Long
 //! work that a stuck primary has got may be the cause, so it never goes to that primary's successor.
+//!
+//! In a generation each shard may wait for any core of the cluster, through the lead or the watermark.
 
 use gridkv_engine::Millis;
+use gridkv_engine::hash::ShardId;
 
 use super::LogShards;
-use crate::busy::{BusyNotice, CoreStall};
+use crate::busy::{BUSY_HOLDS_MS, BusyNotice, CoreStall};
 use crate::log::distance::LinkDistance;
 use crate::log::links::CoreLink;
 use crate::log::request::TRIPS_TO_FAIL_OVER;
 use crate::log::request_table::RequestTable;
 use crate::log::shard::LoggedShard;
+use crate::map::{Placement, majority};
 use crate::planted::{Bug, Planted};
 
 /// The core of a shard's primary is stuck, perhaps in one of the requests that it has got.
@@ -25,6 +29,7 @@ impl LogShards {
     /// This core has been late for so much longer. Call it before the next turn.
     pub fn on_own_stall(&mut self, stall: CoreStall, ms: Millis) {
         self.core.links.iter_mut().for_each(|link| link.distance.on_stall());
+        self.generation_reporter.postpone(ms);
         for shard in &mut self.shards {
             if !self.core.planted.has(Bug::BusyTimeCounts) {
                 shard.postpone(&mut self.requests, ms);
@@ -72,26 +77,52 @@ impl LogShards {
         self.excuse(|link| link.is_alive);
     }
 
+    /// Some core of this node is busy.
+    pub fn on_busy_sibling(&mut self) {
+        self.any_busy_ms = BUSY_HOLDS_MS;
+    }
+
     fn excuse(&mut self, is_meant: impl Fn(&CoreLink) -> bool) {
+        self.any_busy_ms = BUSY_HOLDS_MS;
         let ends_silence = !self.core.planted.has(Bug::BusyCoreIsSilent);
         self.core.links.iter_mut().filter(|link| is_meant(link)).for_each(|link| link.on_busy(ends_silence));
     }
 
-    /// Takes the time since the last tick back from the shards that have a copy on a busy core.
+    /// Takes the time since the last tick back from the shards that may wait for a busy core.
     pub(super) fn wait_for_busy_peers(&mut self, ms: Millis) {
-        let links = &self.core.links;
-        if !links.iter().any(CoreLink::is_busy) || self.core.planted.has(Bug::BusyTimeCounts) {
+        let (links, holds_up_all) = (&self.core.links, self.any_busy_ms > 0 && self.may_sequence_go_on());
+        self.any_busy_ms = self.any_busy_ms.saturating_sub(ms);
+        if !holds_up_all && !links.iter().any(CoreLink::is_busy) || self.core.planted.has(Bug::BusyTimeCounts) {
             return;
+        }
+        if holds_up_all {
+            self.generation_reporter.postpone(ms);
         }
         self.busy_ms += ms;
         for shard in &mut self.shards {
             let mut holders = self.view.map.placement(shard.id).written();
             if shard.is_waiting(&self.requests)
-                && holders.any(|node| links.find(node, shard.id).is_some_and(|link| links[link].is_busy()))
+                && (holds_up_all && shard.can_commit(&self.view)
+                    || holders.any(|node| links.find(node, shard.id).is_some_and(|link| links[link].is_busy())))
             {
                 shard.postpone(&mut self.requests, ms);
             }
         }
+    }
+
+    /// Whether a generation is open, each of its shards has a quorum, and no link to a living node fails. Otherwise a
+    /// core that is busy again and again would hide another cause of a wait.
+    fn may_sequence_go_on(&self) -> bool {
+        let (map, is_there) = (&self.view.map, |node| node == self.view.me || self.view.is_alive(node));
+        let has_quorum = |(shard, placement): (u16, &Placement)| {
+            let reachable = placement.replicas.iter().filter(|it| !it.filling && is_there(it.node)).count();
+            reachable >= majority(placement.replicas.len()) || map.left_out(ShardId(shard)).is_some()
+        };
+        let is_sound =
+            |link: &CoreLink| link.is_busy() || link.is_alive && !link.holds_up() || !is_there(link.peer().0);
+        self.core.watermark.is_open()
+            && self.core.links.iter().all(is_sound)
+            && (0..).zip(&map.placements).all(has_quorum)
     }
 }
 

@@ -1,7 +1,8 @@
 //! Which records a core drops to keep its backlog within its bound.
 //!
-//! Old records go first, then recent ones, and last those that a replica in reach still needs. Within each class the
-//! shard with most of them is halved. A look at all shards is slow, so old records go for many shards at once.
+//! Old records go first, then recent ones, and last those that a replica in reach still needs, or whose replies a
+//! failover may need. Within each class the shard with most of them is halved. A look at all shards is slow, so old
+//! records go for many shards at once.
 //!
 //! Not here: what is recent (`recent`), and how a log drops records (`backlog`).
 
@@ -32,6 +33,9 @@ impl LogShards {
     fn trim_some(&mut self, limit: usize) -> bool {
         let applied = |shard: &LoggedShard| shard.copy.applied.min(shard.copy.last_to_trim());
         let spare = |shard: &LoggedShard| {
+            if shard.awaits_repetitions(&self.core.links, self.ticked_at) {
+                return shard.copy.log.base();
+            }
             let needed = shard.as_primary().map(|primary| primary.followers.spare(|node| self.view.is_alive(node)));
             applied(shard).min(needed.unwrap_or(u64::MAX))
         };

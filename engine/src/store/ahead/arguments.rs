@@ -11,7 +11,7 @@ use crate::store::{ResultRoom, Store};
 
 #[derive(Debug)]
 pub(super) struct ArgumentsAhead {
-    clock: AheadClock,
+    pub(super) clock: AheadClock,
     pub(super) memory: ArgumentMemory,
     room: ResultRoom,
 }

@@ -113,7 +113,7 @@ struct FedCopy {
 #[derive(Debug)]
 pub(super) struct CopiesAhead {
     hash: KeyHash,
-    clock: AheadClock,
+    pub(super) clock: AheadClock,
     string: Option<StringCopy>,
     record: Option<usize>,
     buffers: Vec<ReadyBuffer>,

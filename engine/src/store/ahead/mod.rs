@@ -22,6 +22,8 @@ pub(crate) use writes::{ComputedString, LeftWork, PreparedResult, WriteComputati
 pub const PATIENCE_MS: Millis = 1000;
 /// How long the results wait for their request, which may have been given up.
 const KEPT_MS: Millis = 200;
+/// The same if the result of a write keeps another request waiting. Its own request may stand behind that one.
+const CONTESTED_MS: Millis = 10;
 
 /// What tells one request from all others while it waits. Under one name a driver shows only the same bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -133,6 +135,15 @@ impl Store {
     pub fn is_preparing(&self) -> bool {
         let WorkAhead { arguments, writes, copies, has_news, .. } = &self.ahead;
         !writes.is_empty() || *has_news || !copies.is_empty() || arguments.is_some()
+    }
+
+    /// Whether they have something to do now. Otherwise they only free what no request takes within some milliseconds.
+    pub fn has_work_ahead(&self) -> bool {
+        let WorkAhead { arguments, writes, copies, has_news, .. } = &self.ahead;
+        let mut clocks = copies.iter().map(|it| &it.clock).chain(arguments.iter().map(|it| &it.clock));
+        *has_news
+            || writes.iter().any(writes::PreparedWrite::is_computing)
+            || clocks.any(|clock| matches!(clock.stage, AheadStage::Working | AheadStage::Given))
     }
 
     /// Takes each computation some microseconds further, and the work for long copies. Returns whether any goes on.

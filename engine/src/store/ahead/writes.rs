@@ -6,12 +6,13 @@
 //! ```
 //!
 //! A result is named by the command's request and the versions of its keys. The driver holds other writes of those
-//! keys back, so that the command finds it.
+//! keys back, so that the command finds it. So only a request that is next for its keys may leave a computation; any
+//! other only *probes*. A result that is not taken at once gives way all the same.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
-use super::{AheadClock, AheadStage};
+use super::{AheadClock, AheadStage, CONTESTED_MS};
 use crate::Millis;
 use crate::buffer::{ArgumentNeed, LONG};
 use crate::collection::CollectionDraft;
@@ -67,6 +68,20 @@ pub(super) struct PreparedWrite {
     clock: AheadClock,
     /// Its result is kept while the work for its own copies goes on.
     awaits_copies: bool,
+    /// Another request has waited for it, or for its place.
+    is_contested: bool,
+}
+
+impl PreparedWrite {
+    pub(super) fn is_computing(&self) -> bool {
+        self.computation.is_some()
+    }
+
+    fn is_unwanted(&mut self, now: Millis) -> bool {
+        let is_in_the_way =
+            self.is_contested && self.clock.since.is_some_and(|since| now.abs_diff(since) > CONTESTED_MS);
+        self.clock.is_unwanted(now) || is_in_the_way
+    }
 }
 
 /// Takes back what a dry run has set and counted, also after a panic.
@@ -87,15 +102,17 @@ impl Drop for DryRun<'_> {
 
 impl Store {
     /// Whether the write of this name may run. If it is unknown, `run_dry` runs its command, which may copy so many
-    /// bytes of its arguments.
+    /// bytes of its arguments. A request that only `probes` begins nothing.
     pub(crate) fn prepare(
         &mut self,
-        name: u128,
+        (name, probes): (u128, bool),
         (keys, bytes): (Vec<KeyHash>, usize),
         run_dry: impl FnOnce(&mut Store),
     ) -> bool {
         let shard = self.entries.shard_of(keys[0]);
         match self.ahead.writes.iter().find(|write| write.name == name).map(|write| write.computation.is_none()) {
+            Some(_) if probes => return false,
+            None if probes && (bytes >= LONG || keys.iter().any(|hash| self.is_prepared_for(*hash))) => return false,
             Some(true) => return self.prepare_copies_of(name, keys[0]) != Some(false),
             Some(false) => {}
             None if keys.iter().any(|hash| self.waits_for_prepared(*hash)) => {}
@@ -107,8 +124,12 @@ impl Store {
                 store.ahead.dry_run = Some(None);
                 run_dry(store);
                 let computation @ Some(_) = store.ahead.dry_run.take().flatten() else { return true };
-                if store.ahead.writes.len() < MOST_PREPARED {
-                    store.ahead.writes.push(PreparedWrite { name, keys, computation, ..PreparedWrite::default() });
+                match &mut store.ahead.writes {
+                    _ if probes => return false,
+                    writes if writes.len() < MOST_PREPARED => {
+                        writes.push(PreparedWrite { name, keys, computation, ..PreparedWrite::default() });
+                    }
+                    writes => writes.iter_mut().for_each(|write| write.is_contested = true),
                 }
             }
         }
@@ -156,6 +177,12 @@ impl Store {
         self.ahead.writes.remove(at).result
     }
 
+    /// A write changes this key without its result. So no other result for that key will be taken.
+    pub(crate) fn forget_prepared(&mut self, hash: KeyHash) {
+        let is_stale = |write: &mut PreparedWrite| !write.is_computing() && write.keys.contains(&hash);
+        self.ahead.has_news |= self.ahead.writes.extract_if(.., is_stale).count() > 0;
+    }
+
     pub(in crate::store) fn is_prepared_for(&self, hash: KeyHash) -> bool {
         self.ahead.writes.iter().any(|write| write.keys.contains(&hash))
     }
@@ -164,6 +191,7 @@ impl Store {
     pub fn waits_for_prepared(&mut self, hash: KeyHash) -> bool {
         let waits = self.is_prepared_for(hash);
         if waits {
+            self.ahead.writes.iter_mut().for_each(|write| write.is_contested |= write.keys.contains(&hash));
             self.ahead.note_waiting(self.entries.shard_of(hash));
         }
         waits
@@ -187,7 +215,7 @@ impl Store {
                 Poll::Pending => (write.computation, self.ahead.has_news) = (Some(computation), had_news),
             }
         }
-        self.ahead.has_news |= self.ahead.writes.extract_if(.., |write| write.clock.is_unwanted(now)).count() > 0;
+        self.ahead.has_news |= self.ahead.writes.extract_if(.., |write| write.is_unwanted(now)).count() > 0;
         self.ahead.writes.iter().any(|write| write.computation.is_some())
     }
 }

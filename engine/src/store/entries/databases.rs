@@ -57,10 +57,10 @@ impl OtherDatabases {
 
 impl StoredEntries {
     /// How many keys each database has, up to the last one that has ever had any.
-    pub(in crate::store) fn keys_by_database(&self) -> Vec<KeyCount> {
+    pub(in crate::store) fn keys_by_database(&self, is_counted: impl Fn(usize) -> bool) -> Vec<KeyCount> {
         let mut counts = vec![KeyCount::default()];
         let mut all = KeyCount::default();
-        for shard in &self.shards {
+        for (_, shard) in self.shards.iter().enumerate().filter(|(at, _)| is_counted(*at)) {
             all.keys += shard.live;
             all.expiring += shard.expiring;
             counts.resize(counts.len().max(shard.databases.0.len()), KeyCount::default());

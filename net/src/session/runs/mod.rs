@@ -358,7 +358,7 @@ impl Session {
             Some((request, _)) => start_of(request),
         };
         if run.outage.is_some() {
-            self.on_outage(back);
+            self.on_outage();
         }
         self.write_replies((run, end), back, out);
         for (_, call) in run.reads.iter().filter(|(at, _)| *at < end.input) {

@@ -11,7 +11,7 @@
 //! For the sequencer it has a piece for each core with primaries. Either place may refuse a run from some request on,
 //! as a core of a single node does. The session then reads those commands again. But if the replies are longer than
 //! this core has foreseen, the sequencer undoes all, and the run is sent again with more room: other clients must not
-//! come between.
+//! come between. Long replies take turns in the core's [window](ReplyWindow).
 //!
 //! | file | decides |
 //! |---|---|
@@ -48,16 +48,19 @@ use self::bytes::{PieceAnswers, PieceTerms, RequestPlace};
 pub(super) use self::bytes::{needs_remote_reads, note_refusal, rewrite_errors};
 pub(crate) use self::calls::{keys_of_run, may_join_run, terms_of_calls};
 use self::progress::{RunExecution, foresee};
-pub(super) use self::sequencer::{PieceShards, SequencerPlace, each_key_of_piece, each_needed_key};
+pub(super) use self::sequencer::{PieceShards, SequencerPlace, each_key_of_piece, each_needed_key, only_reads};
 use super::encoding::{self, LayoutStamp};
 use super::ending::{OF_RUN, RequestEnding, UNREADABLE, error_text};
 use super::plan::each_key;
 use super::replies::AskedRequest;
+use super::reply_window::ReplyWindow;
 use super::{Origin, RequestContext, RequestLoad, has_plain_values};
 use crate::data::run::{CallSender, Runner, StoreRole, whole};
 
 /// The bytes of replies that a run may always have. It holds no memory for them before they have come.
 const LEAST_REPLIED: usize = 16 << 10;
+/// A run with more takes a share of the window.
+const WINDOWED: usize = 2 * LEAST_REPLIED;
 /// A run that is sent again may have so many times more.
 const MORE_REPLIED: usize = 16;
 /// Buffers that are kept for later runs, and the capacity of each.
@@ -88,6 +91,8 @@ struct PendingRun {
     has_own_keys: bool,
     terms: PieceTerms,
     reserved: Reservation,
+    /// Its bytes in the window.
+    in_window: usize,
     /// As [`RequestContext::since`].
     begun: Duration,
 }
@@ -107,8 +112,8 @@ pub(super) struct PendingRuns {
     /// Those that await an echo, and [`LogShards::copy_news`] when they were last judged.
     reading: Vec<(usize, CopyRead)>,
     news: u64,
-    /// Those that must be sent again with more room.
-    cramped: Vec<usize>,
+    /// Its line has those that must be sent again with more room.
+    window: ReplyWindow<usize>,
     /// Those that no task has taken yet.
     pub(super) carried: Vec<CarriedRun>,
     spare: Vec<Batch>,
@@ -237,14 +242,14 @@ impl PendingRun {
             has_own_keys,
             terms,
             reserved,
+            in_window: 0,
             begun,
         }
     }
 
     /// Takes memory for longer replies, if there is any.
     #[cold]
-    fn grow(&mut self, budget: &Arc<ClientBudget>) {
-        let wanted = (MORE_REPLIED * self.terms.most_replied).min(progress::MOST_REPLIED);
+    fn grow(&mut self, budget: &Arc<ClientBudget>, wanted: usize) {
         let more = (2 * wanted).saturating_sub(self.reserved.bytes());
         let is_granted = budget.grant(&mut self.reserved, MemoryNeed::of(more), Urgency::Ahead);
         self.terms.most_replied = if is_granted { wanted } else { self.terms.most_replied };
@@ -299,7 +304,7 @@ impl PendingRuns {
     /// Whether [`PendingRuns::go_on`] has something to do.
     #[inline]
     pub(super) fn has_news(&self, log: &LogShards) -> bool {
-        !self.reading.is_empty() && self.news != log.copy_news() || !self.cramped.is_empty()
+        !self.reading.is_empty() && self.news != log.copy_news() || self.window.may_admit()
     }
 
     /// Goes on with those that await their echoes, or more room.
@@ -308,8 +313,9 @@ impl PendingRuns {
         for (number, read) in std::mem::take(&mut self.reading) {
             self.read((lent, load), number, read, false);
         }
-        for number in std::mem::take(&mut self.cramped) {
-            self.runs[number].grow(lent.room.budget);
+        while let Some((bytes, number)) = self.window.admit() {
+            self.runs[number].in_window = bytes;
+            self.runs[number].grow(lent.room.budget, bytes);
             self.send(lent, number);
         }
     }
@@ -356,6 +362,14 @@ impl PendingRuns {
     }
 
     fn send(&mut self, lent: &mut RequestContext<'_>, number: usize) {
+        let PendingRun { terms, in_window, reserved, .. } = &mut self.runs[number];
+        if terms.most_replied > WINDOWED && *in_window == 0 {
+            match self.window.try_enter(terms.most_replied) {
+                true => *in_window = terms.most_replied,
+                // Most forecasts are far too high.
+                false => (terms.most_replied, terms.may_grow, *reserved) = (WINDOWED, true, Reservation::default()),
+            }
+        }
         let (run, log) = (&self.runs[number], lent.shards.log_mut().expect("a cluster with a sequencer keeps its log"));
         let is_signed = run.writes && run.group.is_none() && lent.store.observers().notes_events();
         let author = is_signed.then(|| lent.messages.author_of(lent.room.here.0, run.conn)).flatten();
@@ -440,8 +454,10 @@ impl PendingRuns {
         refused: Option<(u32, PieceRefusal)>,
         pieces: &mut dyn Iterator<Item = Result<&'r [u8], &'r str>>,
     ) {
-        if refused == Some((0, PieceRefusal::Cramped)) && self.runs[number].terms.may_grow {
-            return self.cramped.push(number);
+        let PendingRun { terms, in_window, .. } = &mut self.runs[number];
+        self.window.leave(std::mem::take(in_window));
+        if refused == Some((0, PieceRefusal::Cramped)) && terms.may_grow {
+            return self.window.wait((MORE_REPLIED * terms.most_replied).min(progress::MOST_REPLIED), number);
         }
         let (mut run, keyspace) = (self.runs.remove(number), ending.keyspace);
         load.remove(Origin::Here, run.requests as usize, run.frames.bytes().len());

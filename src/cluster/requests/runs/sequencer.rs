@@ -17,6 +17,7 @@ use super::bytes;
 use super::progress::RunExecution;
 use crate::data::atomic::is_in_the_way;
 use crate::data::run::Runner;
+use crate::data::run::whole::writes;
 use crate::data::whole_reply::encoder_of;
 
 /// Calls `then` with a request of a run; with `None` if it is malformed.
@@ -51,6 +52,16 @@ pub(crate) fn each_needed_key(bytes: &[u8], each: &mut dyn FnMut(&[u8])) {
             request.filter(|it| is_sound(it) && !is_blind(it)).inspect(|request| each_key(request, each));
         });
     }
+}
+
+/// Whether no request of a piece writes.
+pub(crate) fn only_reads(bytes: &[u8]) -> bool {
+    let is_read = |request: Request<'_>| match request {
+        Request::Command(spec, ..) => !writes(spec),
+        request => matches!(request, Request::Get(_)),
+    };
+    let mut requests = bytes::read_piece(bytes).into_iter().flat_map(|(_, requests)| requests);
+    requests.all(|(_, request)| with_request(request, |request| request.is_some_and(is_read)))
 }
 
 /// Calls `each` with all keys of a piece, and with their commands.
@@ -140,7 +151,8 @@ impl SequencerPlace<'_> {
                     }
                 });
                 if let (false, Request::Command(spec, args, protocol)) = (goes_alone, request) {
-                    goes_alone = spec.is_prepared(args, store, now, protocol.map(encoder_of)) == Some(false);
+                    goes_alone = spec.may_be_prepared(args)
+                        && spec.needs_preparation(args, store, now, protocol.map(encoder_of));
                 }
                 match goes_alone {
                     true => progress.refuse(place.command),

@@ -11,6 +11,7 @@ use gridkv_judge::list_requests::{ID_DIGITS, ListKey, ListRequest};
 use gridkv_judge::lists::{ListOutcome, ListTransaction};
 
 use super::client::{self, Client, final_reads};
+use crate::judges::excuses::is_of_fault;
 use crate::judges::pipelines::{self, SentPipeline, SentRequest};
 use crate::judges::{Fate, Violation};
 use crate::options::Demand;
@@ -172,8 +173,10 @@ fn sent_request(client: &Client, plan: &ListRequest, exchange: &Exchange, is_pla
     if reply.is_some() && !matches!(outcome, ListOutcome::Done(..)) {
         client.reject(exchange);
     }
-    // An error may have been lost with the connection.
-    let may_fail = error.is_some() || reply.is_none() && (!is_plain || client.stage.excuses.borrow().is_memory_short);
+    let excuses = client.stage.excuses.borrow();
+    // No write runs behind one that the cluster has failed. Any other error may have been lost with the connection.
+    let may_fail = error.as_ref().is_some_and(|text| !is_of_fault(text) || excuses.has_old_nodes)
+        || error.is_none() && reply.is_none() && (!is_plain || excuses.is_memory_short);
     let transaction = ListTransaction { id: plan.id, call: attempt.sent, outcome };
     SentRequest { transaction, appends: plan.steps.values().any(|appends| *appends), is_plain, may_fail }
 }

@@ -36,7 +36,7 @@ pub(super) async fn run(stage: &Rc<Stage>) {
     let mut chance = stage.chance("kind of queues");
     let (kind, count) = (chance.pick(&[List, List, Moved, SortedSet, Stream]), chance.pick(&[2, 4, 16]));
     let queues = (0..count).map(|_| QueueHistory::default()).collect();
-    let record = Rc::new(RefCell::new(QueueRecord { kind, job_bytes: chance.pick(&[0, 200, 2_000, 2_000]), queues }));
+    let record = Rc::new(RefCell::new(QueueRecord { kind, job_bytes: chance.pick(&[0, 200, 2_000, 20_000]), queues }));
     if matches!(kind, Stream) {
         let create = |queue| Request::single(stage.next_id(), format!("XGROUP CREATE queue:{queue} g 0 MKSTREAM"));
         Client::new(stage, "groups").connected().await.send(&Vec::from_iter((0..count).map(create))).await;

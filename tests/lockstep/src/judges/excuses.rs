@@ -14,6 +14,9 @@ const ERRORS_OF_FAULTS: [&str; 7] = ["TRYAGAIN", "TIMEOUT", "OVERLOADED", "CLUST
 /// A node holds a message for less than this: the longest fault, and the wait for an earlier message.
 const LONGEST_HOLD: Nanos = 16 * SECOND;
 
+/// A cluster has overcome a grave fault so long after its end.
+const RECOVERY: Nanos = 8 * SECOND;
+
 /// The periods that are still open end at `NEVER`.
 #[derive(Debug, Default)]
 pub(crate) struct Excuses {
@@ -29,14 +32,24 @@ pub(crate) struct Excuses {
     pub(crate) paused_until: Nanos,
     /// When a wall clock was set back. A key that has just expired then returns unless it was removed, as in Redis.
     pub(crate) clock_setbacks: Vec<Nanos>,
+    /// Faults beyond the death of one node among three or more: a client's node, or a majority, may have been unwell.
+    pub(crate) grave_faults: Vec<Range<Nanos>>,
     /// When a node has ended without a hand-over.
     pub(crate) deaths: Vec<Nanos>,
+    /// Whether the cluster has begun with nodes of the last release, which promises less.
+    pub(crate) has_old_nodes: bool,
     /// Whether the settings leave so little memory that `OOM` is a proper reply.
     pub(crate) is_memory_short: bool,
 }
 
 fn overlap(one: &Range<Nanos>, other: &Range<Nanos>) -> bool {
     one.start <= other.end && other.start < one.end
+}
+
+/// Whether an error is one of a cluster that could not serve the request.
+pub(crate) fn is_of_fault(text: &str) -> bool {
+    // `EXECABORT` and the error of a script quote their cause.
+    text.split([' ', ':']).any(|word| ERRORS_OF_FAULTS.contains(&word))
 }
 
 pub(crate) fn fate_of_error(text: &str) -> Fate {
@@ -46,6 +59,10 @@ pub(crate) fn fate_of_error(text: &str) -> Fate {
 impl Excuses {
     pub(crate) fn is_troubled(&self, time: Range<Nanos>) -> bool {
         overlap(&self.trouble, &time)
+    }
+
+    pub(crate) fn is_in_grave_fault(&self, time: Range<Nanos>) -> bool {
+        self.grave_faults.iter().any(|fault| overlap(&(fault.start..fault.end.saturating_add(RECOVERY)), &time))
     }
 
     pub(crate) fn is_stopping(&self, node: usize, time: Range<Nanos>) -> bool {
@@ -62,13 +79,12 @@ impl Excuses {
     }
 
     pub(crate) fn allow_error(&self, node: usize, time: Range<Nanos>, text: &str) -> bool {
-        // `EXECABORT` and the error of a script quote their cause.
         let has = |code: &str| text.split([' ', ':']).any(|word| word == code);
         if has("TRYAGAIN") && has("flushed") && self.flushes.values().any(|flush| overlap(flush, &time)) {
             return true;
         }
         let is_disturbed = self.is_troubled(time.clone()) || self.is_stopping(node, time);
-        self.is_memory_short && has("OOM") || is_disturbed && ERRORS_OF_FAULTS.into_iter().any(has)
+        self.is_memory_short && has("OOM") || is_disturbed && is_of_fault(text)
     }
 
     /// The violation that an error of this node is, unless it is allowed.

@@ -94,9 +94,12 @@ impl ChannelHistory {
     }
 
     fn judge_events(&self, subscription: &Subscription, excuses: &Excuses) -> Option<Violation> {
-        // A failover may lose the last events.
-        let is_safe =
-            |it: &&Publication| it.position.is_some() && !excuses.is_troubled(it.attempt.sent..it.attempt.ended);
+        // A failover that loses events disconnects their subscribers. Only the nodes in reach know of those.
+        let is_safe = |Publication { attempt, position, .. }: &&Publication| {
+            let is_known = !excuses.is_troubled(subscription.attempt.sent..subscription.attempt.ended);
+            let is_calm = !excuses.is_troubled(attempt.sent..attempt.ended);
+            position.is_some() && (is_calm || is_known && !excuses.has_old_nodes)
+        };
         let (least, most) = (self.due(subscription).filter(is_safe).count(), self.publications.len());
         let events = subscription.events.filter(|events| !(least..=most).contains(events))?;
         let requests = self.publications.keys().copied().chain(subscription.first_look.map(|(id, _)| id));

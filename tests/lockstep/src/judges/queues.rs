@@ -26,10 +26,10 @@ pub(crate) struct Pop {
 }
 
 impl Pop {
-    /// A planned change causes no `UNKNOWN`, so that error excuses a loss only during faults.
+    /// While a majority lives, a client of a healthy node gets its job. So `UNKNOWN` excuses a loss only otherwise.
     fn may_lose_job(&self, excuses: &Excuses) -> bool {
         let Attempt { sent, ended, fate, .. } = self.attempt;
-        fate == Fate::Unknown && (!self.has_error || excuses.is_troubled(sent..ended))
+        fate == Fate::Unknown && (!self.has_error || excuses.is_in_grave_fault(sent..ended))
     }
 }
 
@@ -125,6 +125,16 @@ mod tests {
             assert_eq!(history.judge(&Excuses::default()).unwrap_err().rule, rule);
             assert_eq!(history.judge(&Excuses { trouble: 0..8 * SECOND, ..Excuses::default() }), Ok(()));
         }
+    }
+
+    #[test]
+    fn the_death_of_another_node_excuses_no_job_that_is_gone_with_an_error() {
+        let pops = vec![Pop { attempt: Attempt::example(2, Unknown), wait: 0, job: None, has_error: true }];
+        let history = QueueHistory { pushes: [(1, Attempt::example(1, Done))].into(), pops, ..QueueHistory::default() };
+        let mut excuses = Excuses { trouble: 0..9 * SECOND, ..Excuses::default() };
+        assert_eq!(history.judge(&excuses).unwrap_err().rule, "lost-job");
+        excuses.grave_faults.push(0..9 * SECOND);
+        assert_eq!(history.judge(&excuses), Ok(()));
     }
 
     #[test]

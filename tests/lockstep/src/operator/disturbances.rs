@@ -74,6 +74,10 @@ impl Disturbance {
             let last_sync = world().machines[node].hardware.sync_time;
             fleet.slowed_until.update(|until| until.max(now + time + last_sync));
         }
+        if !matches!(self, Self::WrongClock) {
+            let last_sync = world().machines[node].hardware.sync_time;
+            stage.excuses.borrow_mut().grave_faults.push(now..now + time + last_sync);
+        }
         stage.history.borrow_mut().count(self);
         stage.note(format!("{self:?} until {}: {details}", seconds(now + time)));
         stage.simulation.sleep(time).await;

@@ -69,6 +69,8 @@ pub(crate) async fn direct(fleet: &Rc<Fleet>) {
 
     // The clients of the last release may notice planned changes, too.
     let is_troubled = events == Events::Faults || is_mixed;
+    stage.excuses.borrow_mut().has_old_nodes = is_mixed;
+    stage.excuses.borrow_mut().grave_faults.extend(is_mixed.then_some(0..NEVER));
     if is_troubled {
         stage.excuses.borrow_mut().trouble = stage.now()..NEVER;
         // The messages of the calm time leave before the first fault.

@@ -47,6 +47,7 @@ impl Outage {
         let (stage, one) = (&fleet.stage, chance.pick(&fleet.members()));
         let is_of_all = matches!(self, Self::KillOfAll | Self::PowerCutOfAll | Self::Shutdown);
         let nodes = if is_of_all { fleet.members() } else { vec![one] };
+        let (began, is_grave) = (stage.now(), is_of_all || fleet.members().len() < 3);
         stage.history.borrow_mut().count(self);
         stage.note(format!("{self:?} at the nodes {nodes:?}"));
         match self {
@@ -75,6 +76,7 @@ impl Outage {
         stage.simulation.world().network.unplugged.clear();
         fleet.rush(chance, false).await;
         fleet.start(&nodes, chance).await;
+        stage.excuses.borrow_mut().grave_faults.extend(is_grave.then(|| began..stage.now()));
     }
 }
 

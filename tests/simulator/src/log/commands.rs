@@ -9,7 +9,7 @@ use std::cell::RefCell;
 use gridkv_cluster::generation::{LentChanges, LentEnd, LentRound, PieceEnd};
 use gridkv_cluster::ids::NodeNo;
 use gridkv_cluster::log::{
-    DiskRoom, DiskShortage, KEPT_REPLY, RequestError, RequestKind, RequestRun, RequestRunner, UsedShards,
+    DiskRoom, DiskShortage, RequestError, RequestKind, RequestRun, RequestRunner, SHORT_REPLY, UsedShards,
 };
 use gridkv_cluster::map::Map;
 use gridkv_engine::Millis;
@@ -152,7 +152,7 @@ impl CommandRunner<'_> {
             LogCommand::Set(ms) => _ = store.set(hash, key, &value, after(ms), wall)?,
             LogCommand::Swap => {
                 reply.extend(store.value(hash, key, wall)?.unwrap_or_default());
-                reply.extend([0; KEPT_REPLY]);
+                reply.extend([0; SHORT_REPLY]);
                 store.set(hash, key, &value, 0, wall)?;
             }
             LogCommand::Erase => _ = store.delete(hash, key, wall)?,

@@ -3,7 +3,7 @@
 //! Limits are tiny in most worlds, so that a few keys cause full syncs, split records and stalls. Faults are shorter
 //! and denser than in leaderless worlds: a failover takes a fraction of a second, and its races need a second fault.
 
-use gridkv_cluster::log::LogLimits;
+use gridkv_cluster::log::{LogLimits, SHORT_REPLY};
 use gridkv_cluster::map::Stage;
 use gridkv_cluster::quorum::Quorums;
 use gridkv_engine::Millis;
@@ -404,6 +404,7 @@ fn shards(r: &mut Random, most: usize) -> Vec<u16> {
 fn limits(r: &mut Random) -> LogLimits {
     let usual = LogLimits::default();
     LogLimits {
+        kept_reply_bytes: SHORT_REPLY,
         timeout_ms: *r.pick(&[400, 1500, 1500, 4000]),
         backlog_bytes: *r.pick(&[300, 1000, 5000, usual.backlog_bytes]),
         shard_tail_bytes: *r.pick(&[200, 2000, usual.shard_tail_bytes]),
