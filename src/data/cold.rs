@@ -87,6 +87,10 @@ pub(crate) struct WaitingRequest {
 impl WaitingRequest {
     /// As [`is_prepared`]. If so, the store knows a single request of a core by its `id` until it has run.
     fn is_prepared(&self, store: &mut Store, id: u64, now: Millis) -> bool {
+        // A vote refuses a long write, whose result would then only be in the way.
+        if matches!(self.way, ReplyWay::Vote) {
+            return true;
+        }
         let is_named = self.requests.len() == 1 && matches!(self.way, ReplyWay::Core(_));
         let name = is_named.then_some(RequestName::Queued(id));
         store.name_request(name);
@@ -565,7 +569,9 @@ mod tests {
     use super::*;
     use gridkv_engine::backend::{DEFAULT_BACKEND, Registry, TIERED_BACKEND};
     use gridkv_engine::cold::{ColdError, ColdPlace, ColdValues, LeavingValue};
+    use gridkv_engine::command::CommandContext;
     use gridkv_engine::store::StoreConfig;
+    use gridkv_net::resp::{Protocol, Writer};
 
     /// Requests without cold values wait only for each other.
     #[test]
@@ -596,6 +602,28 @@ mod tests {
         order.sort_by_key(|slot| *slot == 4);
         assert_eq!(order, [1, 2, 3, 4]);
         assert!(cold.is_empty() && cold.queues.is_empty() && cold.bytes == 0);
+    }
+
+    #[test]
+    fn only_a_request_that_runs_next_begins_a_computation() {
+        let config = StoreConfig::default();
+        let backend = Registry::default().make(DEFAULT_BACKEND, &config.backend()).unwrap();
+        let (store, mut cold) = (&mut Store::new(config, backend), ColdRequests::default());
+        let [rpush, lrem] = [&b"rpush"[..], b"lrem"].map(|name| gridkv_engine::command::lookup(name).unwrap());
+        let args = &[&[&b"RPUSH"[..], b"jobs"][..], &vec![&b"job"[..]; 5000]].concat();
+        let mut reply = Vec::new();
+        let out = &mut Writer::new(Protocol::Resp2, &mut reply);
+        rpush.run.unwrap()(&mut CommandContext { store, args, now: 1, out, aux: 0 });
+        let (hash, request) = (store.locate(b"jobs"), Request::Command(lrem, &[b"LREM", b"jobs", b"1", b"x"], None));
+        assert!(cold.waits(store, 1, hash, &request) && !store.is_preparing());
+        let (head, mut requests) = (FrameHead { hash: hash.0, ..FrameHead::default() }, Batch::new());
+        request.write(head, &mut requests);
+        cold.keep_all(store, requests, ReplyWay::Vote);
+        let (id, vote) = cold.next(store, 1).expect("a vote waits for no computation");
+        cold.done(store, id, &vote);
+        assert!(!store.is_preparing());
+        cold.keep(store, CoreId(0), head, request);
+        assert!(cold.next(store, 1).is_none() && store.is_preparing());
     }
 
     /// A disk of which a test says whether it is behind.

@@ -53,7 +53,7 @@ const DIFFERENCES: &[(&str, &str)] = &[
     ("object|idletime", "Is [coarse](CACHE.md#idle-keys): it is never too long, but may be five minutes too short, and begins at 0 after a restart or a failover."),
     ("object|freq", "Under an LFU policy, the use count from 0 to 7. Under others it is no error: the accesses per second of a [hot key](CACHE.md#hot-keys), or 0."),
     (SHARD_BY_SHARD, "Waiting clients are served [after a batch of commands](BLOCKING.md#order), not after each."),
-    ("client|pause client|unpause", "Apply to the clients of this node. `CLIENT UNPAUSE` also ends a pause of `ALL`."),
+    ("client|pause client|unpause", "Apply to [all nodes of one server](CONNECT.md#one-server). `CLIENT UNPAUSE` also ends a pause of `ALL`."),
     ("client|unblock", "Does not end `WAIT`, `WAITAOF` or `CHANGES`."),
     ("xadd xtrim", "`~` removes blocks of 100 entries, whatever their size. No `IDMP` or `IDMPAUTO`."),
     (JSON_COMMANDS, "As in Redis 8.0, within [limits and with a few differences](JSON.md#differences-from-redis)."),
@@ -119,7 +119,7 @@ const IN_A_CLUSTER: &[(&str, &str)] = &[
     ("replicaof slaveof", "One node follows, and the whole cluster is read-only until `REPLICAOF NO ONE`, over restarts too. Refused by a leaderless cluster of several nodes."),
     ("shutdown", "Hands the node's data over first, unless `NOW` or `FORCE` is given."),
     ("acl config", "Users and [most settings](OPERATIONS.md#changing-settings) change on all nodes. `ACL LOG` and `CONFIG RESETSTAT` are about this node."),
-    ("client|list client|kill client|unblock", "`CLIENT LIST CLUSTER`, `CLIENT KILL USER name`, the filter `ID` and `CLIENT UNBLOCK` cover all nodes."),
+    ("client|list client|kill client|unblock", "`CLIENT LIST CLUSTER`, `CLIENT KILL USER name`, the filter `ID` and `CLIENT UNBLOCK` always cover all nodes; the other forms [by default](CONNECT.md#one-server)."),
     ("role", "Every node is a master. As many other nodes as `WAIT` can count are its replicas, with the offset 0. With [`--sentinel-listen`](CONNECT.md#sentinel-clients), all nodes but one say that they are replicas, and still take writes."),
     ("function|load function|restore function|delete", "Change the libraries of all nodes. For cluster clients, which send them to each primary, the same command succeeds once at each other node within a minute."),
 ];
