@@ -97,7 +97,7 @@ pub(crate) fn take_string(ctx: &mut CommandContext<'_>) -> Option<ComputedString
 fn take_result(ctx: &mut CommandContext<'_>) -> Option<PreparedResult> {
     let spec = (ctx.store.is_preparing() && !is_dry_run(ctx)).then(|| resolve(ctx.args).ok())?;
     let spec = spec.filter(|spec| spec.may_be_prepared(ctx.args) || spec.combines_keys())?;
-    let name = spec.name_of_write(ctx.args, ctx.store, ctx.now);
+    let (name, _) = spec.name_of_write(ctx.args, ctx.store, ctx.now);
     let encoded = ctx.out.encoded(&[]).then(|| with_protocol(name, Some(ctx.out.is_resp3())));
     let result = encoded.into_iter().chain([with_protocol(name, None)]).find_map(|name| ctx.store.take_prepared(name));
     if result.is_none() && spec.route == Route::Key && spec.flags.contains(Flags::WRITE) {
@@ -284,7 +284,8 @@ impl Spec {
         (encoder, probes): (Option<ReplyEncoder>, bool),
     ) -> Option<bool> {
         let run = self.run?;
-        let name = with_protocol(self.name_of_write(args, store, now), encoder.map(|encoder| encoder.is_resp3));
+        let (name, versions) = self.name_of_write(args, store, now);
+        let name = with_protocol(name, encoder.map(|encoder| encoder.is_resp3));
         let (keys, mut is_ready) = (self.keys(args).map(|at| store.locate(args[at])).collect(), true);
         let run_dry = |store: &mut Store| {
             let mut reply_to = |out: &mut dyn Reply| run(&mut CommandContext { store, args, now, out, aux: 0 });
@@ -306,12 +307,16 @@ impl Spec {
         // Very many arguments have their memory before they are read.
         let bytes = if args.len() < LONG_TABLE { args.iter().map(|arg| size_of::<u32>() + arg.len()).sum() } else { 0 };
         // A command that panics does so again when it runs, and gets its error then.
-        let _ = catch_unwind(AssertUnwindSafe(|| is_ready = store.prepare((name, probes), (keys, bytes), run_dry)));
+        let _ = catch_unwind(AssertUnwindSafe(|| {
+            is_ready = store.prepare((name, probes), (keys, versions, bytes), run_dry)
+        }));
         Some(is_ready)
     }
 
-    /// A hash of all that the result of a write depends on. Clients do not know its seed.
-    fn name_of_write(&self, args: &[&[u8]], store: &mut Store, now: Millis) -> u64 {
+    /// A hash of all that the result of a write depends on, and one of the versions of its keys alone. Clients do not
+    /// know their seed.
+    fn name_of_write(&self, args: &[&[u8]], store: &mut Store, now: Millis) -> (u64, u64) {
+        let mut versions = store.keyspace().seed;
         let mut name = xxh3_64_with_seed(self.name.as_bytes(), store.keyspace().seed);
         let request = store.request_name().filter(|_| Spec::needs_name(args));
         let words = request.map_or_else(|| hash_of(&args[1..], name), |request| request.to_words());
@@ -320,8 +325,8 @@ impl Spec {
             name = xxh3_64_with_seed(args[at], name);
             let version = store.version(store.locate(args[at]), args[at], now);
             let bits = version.map_or(u128::MAX, |it| u128::from(it.hlc.0) << 16 | u128::from(it.node));
-            name = xxh3_64_with_seed(&bits.to_le_bytes(), name);
+            versions = xxh3_64_with_seed(&bits.to_le_bytes(), versions);
         }
-        name
+        (xxh3_64_with_seed(&versions.to_le_bytes(), name), versions)
     }
 }

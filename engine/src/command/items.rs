@@ -339,6 +339,19 @@ mod tests {
     }
 
     #[test]
+    fn a_write_does_not_wait_for_its_own_stale_result() {
+        let (store, lrem) = (&mut store(StoreConfig::default()), line("LREM jobs 1 other", []));
+        let is_prepared = |store: &mut Store| resolve(&lrem).unwrap().is_prepared(&lrem, store, 1, None);
+        (0..50).for_each(|_| _ = run(store, &line("RPUSH jobs", vec![&b"job"[..]; 100])));
+        for _ in 0..2 {
+            run(store, &line("RPUSH jobs further", []));
+            assert_eq!(is_prepared(store), Some(false));
+            while store.step_prepared(1) {}
+            assert_eq!(is_prepared(store), Some(true));
+        }
+    }
+
+    #[test]
     fn pfadd_of_many_items_goes_in_slices_and_sets_the_same_registers() {
         let [sliced, plain] = &mut [(); 2].map(|()| store(StoreConfig::default()));
         let items = Vec::from_iter((0..8 * MANY_ITEMS).map(usize::to_le_bytes));

@@ -61,6 +61,8 @@ impl LeftWork {
 pub(super) struct PreparedWrite {
     name: u128,
     keys: Vec<KeyHash>,
+    /// A hash of their versions when it began.
+    versions: u64,
     /// `None` when it has ended. After a panic there is no result.
     computation: Option<LeftWork>,
     result: Option<PreparedResult>,
@@ -106,10 +108,13 @@ impl Store {
     pub(crate) fn prepare(
         &mut self,
         (name, probes): (u128, bool),
-        (keys, bytes): (Vec<KeyHash>, usize),
+        (keys, versions, bytes): (Vec<KeyHash>, u64, usize),
         run_dry: impl FnOnce(&mut Store),
     ) -> bool {
         let shard = self.entries.shard_of(keys[0]);
+        // A run that had its votes before may have changed the keys.
+        let is_stale = |it: &mut PreparedWrite| !it.is_computing() && it.versions != versions && it.keys == keys;
+        self.ahead.has_news |= self.ahead.writes.extract_if(.., is_stale).count() > 0;
         match self.ahead.writes.iter().find(|write| write.name == name).map(|write| write.computation.is_none()) {
             Some(_) if probes => return false,
             None if probes && (bytes >= LONG || keys.iter().any(|hash| self.is_prepared_for(*hash))) => return false,
@@ -127,7 +132,7 @@ impl Store {
                 match &mut store.ahead.writes {
                     _ if probes => return false,
                     writes if writes.len() < MOST_PREPARED => {
-                        writes.push(PreparedWrite { name, keys, computation, ..PreparedWrite::default() });
+                        writes.push(PreparedWrite { name, keys, versions, computation, ..PreparedWrite::default() });
                     }
                     writes => writes.iter_mut().for_each(|write| write.is_contested = true),
                 }
