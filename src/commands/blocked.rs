@@ -9,10 +9,10 @@ use gridkv_engine::reply::Reply;
 use gridkv_net::session::PausedCommands;
 
 use crate::clients::Caller;
-use crate::commands::inquiries::{Inquiry, PauseOrder, ask_about_clients, is_one_server, order_others};
-use crate::commands::{Answered, SYNTAX, integer, word};
+use crate::commands::inquiries::{Inquiry, PauseOrder, ask_about_clients, ask_others, is_one_server, silent};
+use crate::commands::{Answered, SYNTAX, integer, view, word};
 use crate::cores::CoreRc;
-use crate::cores::gather::each_core;
+use crate::cores::gather::{each_core, on_core};
 use crate::data::blocked::ClientPause;
 use crate::data::blocked::call::Interruption;
 use crate::data::blocked::callers::after_ms;
@@ -76,12 +76,12 @@ async fn set_pause(core: &CoreRc, caller: &Caller, order: Option<PauseOrder>) ->
     if !is_one_server(core, caller) {
         return Ok(());
     }
-    match order_others::<bool>(core, Inquiry::Pause(order)).await.1.first() {
-        Some(node) => {
-            Err(format!("UNKNOWN the node {node} does not answer; all others have followed: repeat the command").into())
-        }
-        None => Ok(()),
-    }
+    let answers = ask_others::<bool>(core, Inquiry::Pause(order)).await;
+    // A member that seems to be down may only be frozen, and have clients again in a moment.
+    let unheard = on_core(core, 0, view::seen).await.flatten().and_then(|view| silent(&view, &answers).pop());
+    unheard.map_or(Ok(()), |node| {
+        Err(format!("UNKNOWN the node {node} does not answer; all others have followed: repeat the command").into())
+    })
 }
 
 /// Begins or ends the pause of this node's clients.

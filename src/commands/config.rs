@@ -20,8 +20,8 @@ use crate::config::table::{SETTINGS, SettingPlace};
 use crate::cores::CoreRc;
 use crate::cores::gather::each_core;
 
-const KEEPS_LIMITS: &str = "ERR the nodes of this cluster were started with a maxmemory, which 0 does not lift: give a \
-    size, or return to those limits with CONFIG SET cluster-maxmemory 0";
+const KEEPS_LIMITS: &str = "ERR this node has a maxmemory of its own, which 0 does not lift: give a size, or send \
+    CONFIG SET cluster-maxmemory 0, and then CONFIG SET node-maxmemory 0 to each node";
 
 /// `CONFIG GET pattern …`.
 pub(crate) fn get(core: &CoreRc, args: &[&[u8]], out: &mut dyn Reply) -> Answered {

@@ -167,6 +167,7 @@ fn info_counts_the_keys_of_the_whole_cluster_also_while_a_node_is_frozen() {
     (0..4).for_each(until_counted);
     freeze(&cluster.nodes[3]);
     until_counted(0);
+    assert!(text(&cluster.ask(0, "CLIENT PAUSE 1 WRITE")).starts_with("UNKNOWN"), "that node may go on");
 }
 
 #[test]

@@ -52,7 +52,7 @@ const DIFFERENCES: &[(&str, &str)] = &[
     ("object|encoding", "For a string it follows from the value alone. A collection has Redis's name for a small or a large one, and changes between them at the sizes that `CONFIG GET *-max-*` shows."),
     ("object|idletime", "Is [coarse](CACHE.md#idle-keys): it is never too long, but may be five minutes too short, and begins at 0 after a restart or a failover."),
     ("object|freq", "Under an LFU policy, the use count from 0 to 7. Under others it is no error: the accesses per second of a [hot key](CACHE.md#hot-keys), or 0."),
-    (SHARD_BY_SHARD, "Waiting clients are served [after a batch of commands](BLOCKING.md#order), not after each."),
+    (SHARD_BY_SHARD, "In a cluster, waiting clients are served [after a batch of commands](BLOCKING.md#order), not after each."),
     ("client|pause client|unpause", "Apply to [all nodes of one server](CONNECT.md#one-server). `CLIENT UNPAUSE` also ends a pause of `ALL`."),
     ("client|unblock", "Does not end `WAIT`, `WAITAOF` or `CHANGES`."),
     ("xadd xtrim", "`~` removes blocks of 100 entries, whatever their size. No `IDMP` or `IDMPAUTO`."),

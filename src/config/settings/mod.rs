@@ -322,9 +322,10 @@ impl Settings {
         }
     }
 
-    /// Whether its operator has started the node with a `maxmemory`.
+    /// Whether the node has a `maxmemory` from its operator while the cluster has none.
     pub(crate) fn has_own_memory_limit(&self) -> bool {
-        self.facts.first.max_memory > 0 && !self.facts.first.is_memory_automatic
+        let own = if self.config.cluster_max_memory > 0 { &self.facts.first } else { &self.config };
+        own.max_memory > 0 && !own.is_memory_automatic
     }
 
     /// Whether a changeable setting was set since the start.

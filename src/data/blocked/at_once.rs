@@ -51,7 +51,7 @@ impl CoreState {
         let hash = call.hashes[turn.key];
         let spec = command::resolve(&args).ok().filter(|spec| {
             let request = Request::Command(spec, &args, Some(call.terms.protocol));
-            is_here && !self.cold.must_wait(&mut self.store, hash, &request) && !spec.may_be_prepared(&args)
+            is_here && !self.waits(hash, &request)
         });
         let Some(spec) = spec else { return self.blocked.push(BlockedWork::Turn(call.clone(), turn)) };
         let number = self.blocked.attempts.vacant_key();

@@ -333,6 +333,10 @@ fn a_waiting_client_is_served_before_the_next_command() {
                 assert_eq!(run(&node, &writes.replace(" K", &format!(" {key}"))), replies, "{key}: {writes}");
                 assert_eq!(next(&mut client), served.replace('K', key));
             }
+            assert_eq!(run(&node, &format!("XGROUP CREATE {key} g $ MKSTREAM")), "OK");
+            let mut consumer = blocked(&node, &format!("XREADGROUP GROUP g c BLOCK 0 STREAMS {key} >"));
+            assert_eq!(run(&node, &format!("XADD {key} 1 f v; XREADGROUP GROUP g d STREAMS {key} >")), "1-0; nil");
+            assert_eq!(next(&mut consumer), format!("{key} 1-0 f v"));
         }
     }
 }
