@@ -76,7 +76,8 @@ impl Flushes {
     /// result is dropped.
     pub(crate) fn begin_spanning(&self) -> Option<FlushPart<'_>> {
         self.spanning.fetch_add(1, Ordering::SeqCst);
-        Some(FlushPart(&self.spanning)).filter(|_| !self.is_left_alone.load(Ordering::SeqCst))
+        let part = FlushPart(&self.spanning);
+        (!self.is_left_alone.load(Ordering::SeqCst)).then_some(part)
     }
 
     /// Whether such a transaction from before is still under way.

@@ -343,10 +343,6 @@ fn steps_towards_string(args: &[&[u8]], mut between_steps: impl FnMut(&mut Store
             steps += usize::from(store.is_computing(store.locate(&key("to"))));
             between_steps(store);
         }
-        // The place of a result that nobody takes becomes free.
-        if spec.is_prepared(args, store, now, None) == Some(false) {
-            store.step_prepared(now + 1000);
-        }
     }
     let words = Vec::from_iter(args.iter().map(|arg| arg.to_vec()));
     let [sliced, plain] = [(); 2].map(|()| {
