@@ -3,11 +3,13 @@
 //! The compiler is outside the budgets for time and memory, so the length of a source is limited. Its optimiser
 //! hashes or copies a constant string at each use, which is quadratic. So it is off for long sources and long strings.
 
+use std::collections::BTreeMap;
+
 use mlua::chunk::{ChunkMode, Compiler};
 use mlua::{Error, Function, Lua, Table};
 
 use crate::tokens::{long_bracket, tokens};
-use crate::{implicit_arg, numbers, wording};
+use crate::{implicit_arg, library_variables, numbers, wording};
 
 /// The longest source of a script, of a library, and for `loadstring`.
 pub const MOST_SOURCE_BYTES: usize = 256 << 10;
@@ -32,7 +34,20 @@ pub(crate) fn check_length(source: &[u8]) -> Result<(), String> {
 /// Errors of the source begin with `name` and a line number.
 pub(crate) fn compile(lua: &Lua, name: &str, source: &[u8], globals: Table) -> Result<Function, String> {
     check_length(source)?;
-    let (translated, may_optimise) = translate(source);
+    load(lua, (name, source), translate(source, &BTreeMap::new()), globals)
+}
+
+/// The same for the body of a library, whose length is checked. Its functions get [guards](library_variables).
+pub(crate) fn compile_library(lua: &Lua, source: &[u8], globals: Table) -> Result<Function, String> {
+    load(lua, ("user_function", source), translate(source, &library_variables::guards(source)), globals)
+}
+
+fn load(
+    lua: &Lua,
+    (name, source): (&str, &[u8]),
+    (translated, may_optimise): (Vec<u8>, bool),
+    globals: Table,
+) -> Result<Function, String> {
     let compiler = Compiler::new()
         .set_optimization_level(may_optimise.into())
         .set_mutable_globals(LOOKED_UP)
@@ -50,11 +65,12 @@ pub(crate) fn compile(lua: &Lua, name: &str, source: &[u8], globals: Table) -> R
 }
 
 /// Rewrites what Luau would read differently, and keeps the line numbers. Also says whether to optimise.
-fn translate(source: &[u8]) -> (Vec<u8>, bool) {
+fn translate(source: &[u8], guards: &BTreeMap<usize, String>) -> (Vec<u8>, bool) {
     let mut may_optimise = source.len() <= MOST_OPTIMISED_SOURCE_BYTES;
     let (mut out, declarations) = (PROLOGUE.to_vec(), implicit_arg::declarations(source));
     let mut is_interpolated = false;
     for (nth, token) in tokens(source).enumerate() {
+        out.extend(guards.get(&nth).into_iter().flat_map(|guard| guard.bytes()));
         match token {
             [b'"' | b'\'', ..] => translate_string(token, &mut out),
             [b'[', ..] if token.contains(&0) => translate_long_string(token, &mut out),
@@ -145,7 +161,7 @@ mod tests {
             ("return `a`".to_owned(), false),
             (" ".repeat(MOST_OPTIMISED_SOURCE_BYTES + 1), false),
         ] {
-            assert_eq!(translate(source.as_bytes()).1, may_optimise, "{source:.20}");
+            assert_eq!(translate(source.as_bytes(), &BTreeMap::new()).1, may_optimise, "{source:.20}");
         }
     }
 }

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 use memchr::memmem;
 
-use crate::tokens::tokens;
+use crate::tokens::code_tokens;
 
 /// `sandbox.lua` has this global. A script may hide `select`, and the body of a library lacks it.
 const AS_TABLE: &str = " local arg = __pack_implicit_arg(...); ";
@@ -33,8 +33,7 @@ pub(crate) fn declarations(source: &[u8]) -> BTreeMap<usize, &'static str> {
 
 /// `None` if the source is broken, or has syntax of Luau that this file would misread.
 fn variadic_functions(source: &[u8]) -> Option<Vec<VariadicFunction>> {
-    let is_code = |token: &[u8]| !matches!(token, [b' ' | b'\t'..=b'\r'] | [b'-', b'-', ..]);
-    let mut code = tokens(source).enumerate().filter(|(_, token)| is_code(token)).peekable();
+    let mut code = code_tokens(source).peekable();
     let (mut functions, mut last) = (Vec::<VariadicFunction>::new(), &b";"[..]);
     // The index of the innermost variadic function, for this block and for those around it.
     let (mut innermost, mut outer) = (None::<usize>, Vec::new());

@@ -50,7 +50,7 @@ impl Interpreter {
     /// `must_stop` is polled while a script runs or a library loads: after about a thousand calls or turns of a loop,
     /// and sooner if they may be slow. Once it returns true the script ends, whatever the script does.
     pub fn new(memory_bytes: usize, must_stop: Rc<dyn Fn() -> bool>) -> Result<Self, String> {
-        Self::with_version([7, 4, 0], memory_bytes, must_stop)
+        Self::with_version([8, 4, 0], memory_bytes, must_stop)
     }
 
     /// The same, for scripts that are shown this version of Redis.
@@ -182,7 +182,7 @@ impl Interpreter {
         compiler::check_length(source).map_err(failed)?;
         let (name, body) = shebang::of_library(source)?;
         let globals = self.sandbox.lua.create_table().map_err(|error| failed(error.to_string()))?;
-        let body = compiler::compile(&self.sandbox.lua, "user_function", body, globals.clone()).map_err(failed)?;
+        let body = compiler::compile_library(&self.sandbox.lua, body, globals.clone()).map_err(failed)?;
         let source = Rc::<[u8]>::from(source);
         self.state.source.replace(Rc::clone(&source));
         self.sandbox.lua.set_app_data(LoadedLibrary::new(name, source));

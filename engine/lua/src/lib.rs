@@ -29,6 +29,7 @@ mod host;
 mod implicit_arg;
 mod interpreter;
 mod library;
+mod library_variables;
 mod numbers;
 mod reply;
 mod result;

@@ -21,8 +21,37 @@ local function merge(source, own)
     return own
 end
 
--- The globals that only the translation uses: see `implicit_arg`.
-local unlisted = setmetatable({ __pack_implicit_arg = table.pack }, table.freeze({ __index = base.missing_global }))
+-- What lasts for one run: `KEYS` and `ARGV`, or under `false` the variables of its library that a function has set.
+-- It has the key `true` while a library loads.
+local inputs = {}
+
+local function set_library_variable(name)
+    local own = rawget(inputs, false) or {}
+    own[name] = true
+    rawset(inputs, false, own)
+end
+
+local function extend_library_variable(name, list)
+    if rawget(inputs, true) or type(list) == "table" and rawlen(list) == 0 then
+        return set_library_variable(name)
+    end
+    local own, outer = rawget(inputs, false), name
+    while own and outer do
+        if own[outer] then
+            return
+        end
+        outer = string.match(outer, "^(.*)[.[]")
+    end
+    error(`a function cannot count or collect in '{name}', because each core has its own copy of a library's \z
+        variables: keep it in a key, or set it at the start of each call`, 2)
+end
+
+-- The globals that only the translation uses: see `implicit_arg` and `library_variables`.
+local unlisted = setmetatable({
+    __pack_implicit_arg = table.pack,
+    __set_library_variable = set_library_variable,
+    __extend_library_variable = extend_library_variable,
+}, table.freeze({ __index = base.missing_global }))
 local strict = table.freeze({ __index = table.freeze(unlisted) })
 
 -- Strings and tables. Luau cannot interrupt its plain search, its sort, or one repetition in a pattern.
@@ -257,8 +286,8 @@ pick(base, "register_function", loading_redis)
 
 -- `KEYS` and `ARGV` change, so they lie behind the frozen globals, in a table that `getmetatable` does not show.
 -- It is empty between runs, and has room for both.
-local inputs = setmetatable({ KEYS = true, ARGV = true }, strict)
-table.clear(inputs)
+inputs.KEYS, inputs.ARGV = true, true
+table.clear(setmetatable(inputs, strict))
 
 local function globals(names, api, metatable)
     local all = merge(names, { redis = table.freeze(api), server = api })

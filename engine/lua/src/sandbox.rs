@@ -23,7 +23,7 @@ pub(crate) struct ScriptEntry<'a> {
 
 pub(crate) struct Sandbox {
     binding: LuauBinding,
-    /// The table that has `KEYS` and `ARGV`.
+    /// The table that has `KEYS` and `ARGV`. While a library loads, it has the key `true`.
     inputs: RegistryKey,
     /// The handler that makes `{line, place}` of an error.
     uncaught: RegistryKey,
@@ -98,11 +98,13 @@ impl Sandbox {
     /// The body sees only a small `redis`. Its functions share that table of globals, which gets the rest afterwards.
     pub(crate) fn load(&mut self, body: Function, globals: &Table) -> Result<Option<BString>> {
         fill(globals, &self.loading_globals)?;
-        let body = self.lua.create_registry_value(body)?;
+        let (body, inputs) = (self.lua.create_registry_value(body)?, self.lua.registry_value::<Table>(&self.inputs)?);
+        inputs.raw_set(true, true)?;
         let error = self.binding.enter(None, |call| {
             let (uncaught, body) = (call.push_kept(&self.uncaught), call.push_kept(&body));
             if call.call(body, uncaught) { Ok(None) } else { Ok(Some(uncaught_error(call)?.0.into())) }
         });
+        inputs.clear()?;
         self.lua.remove_registry_value(body)?;
         fill(globals, &self.function_globals)?;
         globals.set_safeenv(true);

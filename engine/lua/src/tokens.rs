@@ -26,7 +26,12 @@ pub(crate) fn tokens(mut rest: &[u8]) -> impl Iterator<Item = &[u8]> {
     })
 }
 
-fn is_of_word(byte: &u8) -> bool {
+/// The tokens that are neither white space nor comments, each with its number among all.
+pub(crate) fn code_tokens(source: &[u8]) -> impl Iterator<Item = (usize, &[u8])> {
+    tokens(source).enumerate().filter(|(_, token)| !matches!(token, [b' ' | b'\t'..=b'\r'] | [b'-', b'-', ..]))
+}
+
+pub(crate) fn is_of_word(byte: &u8) -> bool {
     byte.is_ascii_alphanumeric() || *byte == b'_'
 }
 

@@ -8,7 +8,7 @@ use crate::rig::{MEMORY_BYTES, Rig, assert_has};
 fn both_forms_register_functions_that_share_variables() {
     let mut rig = Rig::new();
     let body = "local count = 0 redis.log(redis.LOG_DEBUG, 'loading')
-        redis.register_function('Add', function(keys, args) count = count + 1 return {keys[2], args[1]} end)
+        redis.register_function('Add', function(keys, args) count = #args - 1 return {keys[2], args[1]} end)
         server.register_function{function_name = 'look', description = 'text', flags = {'no-writes'},
             callback = function() return {math.abs(count), redis.call('ping')} end}";
     let hash = rig.load(body).unwrap();
@@ -98,10 +98,51 @@ fn a_function_cannot_change_its_library() {
 #[test]
 fn a_library_that_hoards_memory_is_dropped() {
     let mut rig = Rig::new();
-    let body = "local t = {} redis.register_function('f', function() t[#t + 1] = ('a'):rep(1e6 + #t) end)";
+    let body = "local t = {} redis.register_function('f', function() rawset(t, #t + 1, ('a'):rep(1e6 + #t)) end)";
     let hash = rig.load(body).unwrap();
     while rig.lua.library(hash).is_some() {
         assert_eq!(rig.fcall(hash, "f"), "$-1|");
     }
     assert!(rig.lua.used_bytes() < MEMORY_BYTES / 4);
+}
+
+#[test]
+fn a_function_cannot_count_in_its_library_but_may_cache_there() {
+    let mut rig = Rig::new();
+    let head = "local n, none, t, list = 0, nil, {n = 0}, {}
+        local function add(x) n = n + x end add(0)
+        redis.register_function('f', function(keys)";
+    for (body, variable) in [
+        ("n = n + 1", "n"),
+        ("add(1)", "n"),
+        ("if keys then n = (n % 3) + 1 end", "n"),
+        ("n = n - 1 if n < -9 then n = 0 end", "n"),
+        ("n += 1", "n"),
+        ("none = (none or 0) + 1", "none"),
+        ("none = not none", "none"),
+        ("t.last = 1; t.n = 1 + t.n", "t.n"),
+        ("if not t[keys[1]] then t[keys[1]] = 0 end t[keys[1]] = t[keys[1]] + 1", "t[]"),
+        ("list[#list + 1] = 'a'", "list"),
+        ("do local list end table.insert(list, 'a')", "list"),
+    ] {
+        let hash = rig.load(&format!("{head} {body} end)")).unwrap();
+        rig.fcall(hash, "f");
+        assert_has(&rig.fcall(hash, "f"), &format!("cannot count or collect in '{variable}'"), body);
+    }
+    for body in [
+        "n = 0 for i = 1, 2 do n = n + 1 end return n",
+        "n = 1 add(1) return n",
+        "t = {n = 1} t.n = t.n + 1 return t.n",
+        "none = none or 1 + 1 return none",
+        "t[keys[1]] = t[keys[1]] or #keys + 0 return t[keys[1]]",
+        "if #list == 0 then table.insert(list, 1) list[#list + 1] = 2 end return #list",
+        "local n = n + 1 n = n + 1 return n",
+        "return (function(n) n = n + 1 return n end)(1)",
+        "for _, n in ipairs{1} do n = n + 1 return n end",
+        "local copy = {n = n + 2} copy.n = copy.n + n return copy.n",
+        "n = 2 local m = n + 1 return if m == n + 1 then n else m",
+    ] {
+        let hash = rig.load(&format!("{head} {body} end)")).unwrap();
+        assert_eq!([(); 2].map(|()| rig.fcall(hash, "f")), [":2|"; 2], "{body}");
+    }
 }

@@ -51,7 +51,7 @@ fn the_documented_differences_hold() {
         ("return coroutine.wrap(function() pcall(coroutine.yield, 7) end)()", ":7|"),
         ("return {server.SERVER_NAME, server.VALKEY_VERSION}", "*1|$6|gridkv|"),
         ("return cmsgpack.unpack('\\207' .. ('\\255'):rep(8)) == 2^64", ":1|"),
-        ("return server.REDIS_VERSION", "|7.4.0|"),
+        ("return server.REDIS_VERSION", "|8.4.0|"),
     ] {
         assert_has(&rig.eval(source), part, source);
     }
