@@ -10,7 +10,7 @@ use super::layout::{
     JsonNode, LONGEST_PIECE, NodeHead, PageEntry, PieceClass, REFERENCE_LEN, ROOT, TOTALS, halves, name_hash,
     page_entry, references,
 };
-use super::meter::{DAMAGED, JsonMeter, JsonResult, MOST_DEPTH, NestedWork};
+use super::meter::{CHILD_TIME, DAMAGED, JsonMeter, JsonResult, MOST_DEPTH, NestedWork};
 use crate::collection::{CollectionView, Element};
 
 /// What it costs to find an element.
@@ -340,6 +340,7 @@ impl<'a> JsonChildren<'a> {
                 found = (self.place >= self.first).then_some(JsonChild { place: self.place, name, value });
                 self.place = self.place.checked_add(1).ok_or(DAMAGED)?;
             }
+            meter.count_time(CHILD_TIME);
             meter.tick(before - self.rest.len()).await?;
             if found.is_some() {
                 return Ok(found);

@@ -17,6 +17,9 @@ pub(super) const LONGEST_NAME: usize = 64 << 10;
 const LONGEST_REPLY: usize = 1 << 30;
 
 const VALUE_WORK: usize = 24;
+/// The time of one test of a filter, and of a step to the next child, as work.
+pub(super) const TEST_TIME: usize = 512;
+pub(super) const CHILD_TIME: usize = 32;
 /// The work between two pauses. It takes some tens of microseconds.
 pub(super) const STEP_WORK: usize = if cfg!(test) { 4 << 10 } else { 32 << 10 };
 /// What any command may do, and what it may do for each byte of its documents and of its arguments. A short request
@@ -100,6 +103,12 @@ impl JsonMeter {
     #[inline]
     pub(super) fn count(&mut self, work: usize) {
         self.done += work + VALUE_WORK;
+    }
+
+    /// Brings the next pause nearer, for work that takes longer than its bytes tell. A transaction's limit counts pauses.
+    #[inline]
+    pub(super) fn count_time(&mut self, work: usize) {
+        self.next_pause = self.next_pause.saturating_sub(work);
     }
 
     /// Counts work. The computation may pause here, or be refused.

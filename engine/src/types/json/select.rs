@@ -7,7 +7,7 @@ use std::cmp::Ordering;
 
 use super::canonical::{JsonKind, JsonNumber};
 use super::document::{ChildPlace, JsonChild, JsonDocument, are_equal};
-use super::meter::{DAMAGED, JsonMeter, JsonResult, MOST_DEPTH, NestedWork, STEP_WORK};
+use super::meter::{DAMAGED, JsonMeter, JsonResult, MOST_DEPTH, NestedWork, STEP_WORK, TEST_TIME};
 use super::path::{PathComparison, PathOperand, PathQuery, PathSegment, PathSelector, PathTest};
 use super::pattern::StringPattern;
 use crate::buffer::make_room;
@@ -205,6 +205,7 @@ impl<'a> PathSearch<'a, '_> {
     /// The parser has bounded how deep this goes.
     fn passes<'b>(&'b mut self, current: &'a [u8], test: &'b PathTest) -> NestedWork<'b, bool> {
         Box::pin(async move {
+            self.meter.count_time(TEST_TIME);
             self.meter.tick(0).await?;
             match test {
                 PathTest::Any(tests) | PathTest::All(tests) => {

@@ -16,7 +16,7 @@ use crate::collection::{Collection, CollectionDraft, CollectionView, Element};
 use crate::command::long::ResultRoom;
 use crate::command::testing::Console;
 use crate::store::{ShardRole, StoreConfig};
-use crate::work::{TOUCHES, without_pause};
+use crate::work::{TOUCHES, advance, without_pause};
 
 /// Seeded chance.
 struct JsonDice(u64);
@@ -347,4 +347,14 @@ fn an_index_reads_documents_without_commands() {
     assert_eq!(found("$.prod:name").unwrap(), br#"["x"]"#);
     assert_eq!(found("a[48:].n").unwrap(), b"[48,49]");
     assert_eq!(found("$.b"), None);
+}
+
+/// A transaction's limit counts pauses, so a filter must not do much between two.
+#[test]
+fn a_filter_pauses_by_its_tests_and_not_only_by_its_bytes() {
+    let mut console = Console::new();
+    run(&mut console, &format!("JSON.SET k $ [{}]", list(2000, |_| "1".into())));
+    let (document, written) = (stored(&mut console, "k").unwrap(), Default::default());
+    let path = JsonPath::parse(b"$[?(@<0)]").unwrap();
+    assert_eq!(advance(std::pin::pin!(select(document.view(), &path, &written)), 200), None);
 }
