@@ -173,6 +173,11 @@ impl Error {
         }
     }
 
+    /// The same error, as the reply of a script. That has run, whatever it says.
+    pub(crate) fn of_script(self) -> Error {
+        if let Error::Unknown(text) = self { Error::Reply(text) } else { self }
+    }
+
     /// The code of an error reply that has no variant of its own.
     pub(crate) fn code(&self) -> Option<ErrorCode> {
         if let Error::Reply(text) = self { Some(ErrorCode::of(text)) } else { None }

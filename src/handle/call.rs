@@ -222,11 +222,7 @@ impl CommandEnd {
     pub(super) fn into_result(self) -> Result<CommandReply, Error> {
         match self {
             CommandEnd::Replied(reply) => Ok(reply),
-            CommandEnd::OfScript(bytes) => CommandReply::read(bytes).map_err(|error| match error {
-                // The script has run, whatever it says.
-                Error::Unknown(text) => Error::Reply(text),
-                error => error,
-            }),
+            CommandEnd::OfScript(bytes) => CommandReply::read(bytes).map_err(Error::of_script),
         }
     }
 }

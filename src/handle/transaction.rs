@@ -183,7 +183,12 @@ impl TransactionBuilder {
                     db.in_task(home, level, CommandId::EXEC.spec(), vec![b"exec".to_vec(), packed]).await?.bytes.into()
                 }
             };
-            Ok(TransactionReplies { identity, replies: read_exec(&reply)? })
+            let replies =
+                read_exec(&reply)?.into_iter().zip(&queue).map(|(reply, step)| match step.spec.atomic_role() {
+                    AtomicRole::Script => reply.map_err(Error::of_script),
+                    _ => reply,
+                });
+            Ok(TransactionReplies { identity, replies: replies.collect() })
         })
     }
 }

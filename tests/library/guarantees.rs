@@ -268,6 +268,9 @@ fn the_error_of_a_script_is_no_outage() {
         let script = PipelineCall::command(["EVAL", "return redis.error_reply(ARGV[1])", "1", "job", text]);
         let results = Vec::from_iter(nodes[0].blocking().pipeline([script, PipelineCall::incr(text, 1)]));
         assert_eq!(results, [Err(Error::Reply(text.into())), Ok(CommandReply::Integer(1))]);
+        let mut transaction = nodes[0].transaction();
+        let script = transaction.command(["EVAL", "return redis.error_reply(ARGV[1])", "1", "job", text]);
+        assert_eq!(transaction.commit().wait().unwrap().get(script), Err(Error::Reply(text.into())));
     }
 }
 
