@@ -172,6 +172,25 @@ fn a_message_passes_a_blocking_command_of_its_subscriber() {
 }
 
 #[test]
+fn invalidations_pass_a_waiting_read_whose_streams_are_then_invalidated_again() {
+    let (_node, mut writer, mut reader) = pair(&[]);
+    for line in ["HELLO 3", "SUBSCRIBE news", "CLIENT TRACKING on", "SELECT 1", "GET k"] {
+        assert!(!ask(&mut reader, line).is_error());
+    }
+    send(&mut reader, "XREAD BLOCK 0 STREAMS s $");
+    until_info(&mut writer, "blocked_clients:1");
+    for (line, push) in [("PUBLISH news 1", "message news 1"), ("SET k 1", "invalidate k"), ("SET s 1", "invalidate s")]
+    {
+        say(&mut writer, line);
+        assert_eq!(hear(&mut reader), push);
+    }
+    say(&mut writer, "SELECT 1");
+    say(&mut writer, "XADD s 1-1 f v");
+    assert!(matches!(reader.receive(), Reply::Map(_)));
+    assert_eq!(hear(&mut reader), "invalidate s");
+}
+
+#[test]
 fn a_monitor_sees_the_commands_of_other_cores_without_passwords() {
     let (_node, mut client, mut monitor) = pair(&[]);
     assert_eq!(say(&mut monitor, "MONITOR"), "OK");

@@ -2,11 +2,13 @@
 //!
 //! A [`Push`] takes its place behind the replies to all earlier requests. So no message comes before its subscription
 //! is confirmed, no invalidation before the reply to its read, and nothing inside the reply to an EXEC. It passes
-//! only a command like `BLPOP`, which may wait for ever.
+//! only a command like `BLPOP`, which may wait for ever. If an invalidation passes a read, the keys of that read are
+//! invalidated behind its reply.
 //!
 //! Not here: who listens to what. The core keeps that, behind [`super::Listeners::listen`].
 
 use gridkv_engine::command::{CommandId, Flags, Property, Spec};
+use gridkv_engine::database::Database;
 use gridkv_engine::reply::Reply;
 use gridkv_engine::store::EventMark;
 
@@ -66,6 +68,24 @@ impl Push<'_> {
     }
 }
 
+/// A read that waits, of a client that tracks keys.
+#[derive(Debug)]
+pub(super) struct TrackedWait {
+    /// Its keys, as in [`Push::Invalidation`].
+    keys: Vec<u8>,
+    is_passed: bool,
+}
+
+impl TrackedWait {
+    pub(super) fn of(spec: &'static Spec, args: &[&[u8]]) -> TrackedWait {
+        let mut keys = Vec::new();
+        let mut writer = Writer::new(Protocol::Resp3, &mut keys);
+        writer.array(spec.keys(args).count());
+        spec.keys(args).for_each(|at| writer.bulk(Database::of(args[at]).1));
+        TrackedWait { keys, is_passed: false }
+    }
+}
+
 /// What a client listens to.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Listening {
@@ -117,7 +137,8 @@ impl Session {
         // An invalidation must follow the reply that has the value.
         let may_pass = |spec: &Spec| {
             spec.categories.contains("blocking")
-                && !(self.listening.is_tracking && spec.flags.contains(Flags::READONLY))
+                && (!(self.listening.is_tracking && spec.flags.contains(Flags::READONLY))
+                    || self.tracked_wait.is_some())
         };
         let passes = self.replies.open() == 1
             && self.barrier.slot == self.replies.first_open()
@@ -127,8 +148,17 @@ impl Session {
             && self.client.last.is_some_and(|last| may_pass(last.spec()));
         if passes {
             push.write(self.client.protocol, self.listening.is_subscribed, out);
+            self.tracked_wait.iter_mut().for_each(|wait| wait.is_passed |= matches!(push, Push::Invalidation(_)));
         }
         passes
+    }
+
+    /// Follows the reply to a [`TrackedWait`]. Its keys may not be tracked any more.
+    #[cold]
+    pub(super) fn end_tracked_wait(&mut self, out: &mut Vec<u8>) {
+        if let Some(wait) = self.tracked_wait.take().filter(|wait| wait.is_passed) {
+            self.push(Push::Invalidation(&wait.keys), out);
+        }
     }
 
     /// Bytes of replies and pushes that wait for earlier replies.

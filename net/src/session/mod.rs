@@ -104,6 +104,7 @@ use barrier::SessionBarrier;
 use claims::Claims;
 use held::HeldCommands;
 use input::SessionInput;
+use listening::TrackedWait;
 use order::{LogWait, PipelineCourse, SessionOrder};
 use outage::PipelineOutage;
 use replies::{Loudness, ReplyQueue};
@@ -216,6 +217,8 @@ pub struct Session {
     outage: PipelineOutage,
     transaction: SessionTransaction,
     listening: Listening,
+    /// Set while its barrier is such a read.
+    tracked_wait: Option<Box<TrackedWait>>,
     /// The version of the layout by which its pending requests, queued commands and watched keys are named.
     layout_version: u64,
     reply_mode: ReplyMode,
@@ -249,6 +252,7 @@ impl Session {
             outage: PipelineOutage::default(),
             transaction: SessionTransaction::default(),
             listening: Listening::default(),
+            tracked_wait: None,
             layout_version: 0,
             reply_mode: ReplyMode::On,
             asked: None,
@@ -482,8 +486,13 @@ impl Session {
             if !self.is_waiting() {
                 self.window.end_drain();
             }
-            if self.barrier.on_answer(slot)
-                && let Some(before) = self.transaction.before_exec.take()
+            if !self.barrier.on_answer(slot) {
+                return;
+            }
+            if self.tracked_wait.is_some() {
+                self.end_tracked_wait(out);
+            }
+            if let Some(before) = self.transaction.before_exec.take()
                 && !exec::has_run(answer.bytes)
             {
                 before.restore(&mut self.client, back);

@@ -7,6 +7,7 @@ use gridkv_engine::command::{AtomicRole, Flags, Merge, Property, Route, Spec};
 use gridkv_engine::hash::{KeyHash, Keyspace};
 
 use super::claims::Touch;
+use super::listening::TrackedWait;
 use super::{
     Backplane, CallAccounts, CommandLine, CommandOutcome, CoreFacts, Dispatch, KeyedRequests, OwnData, ReplyMemory,
     Session, SessionNote, SessionOrder,
@@ -109,6 +110,8 @@ impl Session {
             Ok(RequestPlan::Wait) if self.is_waiting() => CommandOutcome::Later,
             Ok(RequestPlan::Wait) => {
                 let slot = self.open_barrier();
+                let is_tracked = self.listening.is_tracking && spec.flags.contains(Flags::READONLY);
+                self.tracked_wait = is_tracked.then(|| Box::new(TrackedWait::of(spec, args)));
                 back.block(slot, &self.client, spec, args);
                 CommandOutcome::Done
             }
