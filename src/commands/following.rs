@@ -161,7 +161,7 @@ async fn adopted(core: &CoreRc, following: Option<ClusterFollowing>) -> Answered
 /// Whether a majority of the disks has all writes of this node, if there are disks.
 async fn sync_disks(core: &CoreRc) -> bool {
     let is_kept = core.state.borrow().kept.is_some();
-    !is_kept || waiting::reach(core, (true, None), 0, 1, Instant::now() + PATIENCE).await > 0
+    !is_kept || waiting::reach(core, (true, None), 0, 1, executor::sleep(PATIENCE)).await > 0
 }
 
 async fn tell_cores(core: &CoreRc, link: Option<Arc<PrimaryLink>>) {

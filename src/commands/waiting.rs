@@ -53,9 +53,9 @@ pub(super) async fn wait(core: &CoreRc, caller: &Caller, args: &[&[u8]], out: &m
     let (_, missing) = copies_in_reach(core, caller.writes.as_ref());
     held = held.saturating_sub(missing).max(1);
     if held < wanted && core.replicated_log().is_some() {
-        held = reach(core, (false, caller.writes.as_ref()), held, wanted, until).await;
+        held = reach(core, (false, caller.writes.as_ref()), held, wanted, time_over(core, caller, until)).await;
     } else if held < wanted {
-        sleep_until(until).await;
+        time_over(core, caller, until).await;
     }
     check_writes(core, caller, held).await?;
     out.integer(held as i64 - 1);
@@ -86,11 +86,11 @@ pub(super) async fn wait_for_disks(core: &CoreRc, caller: &Caller, args: &[&[u8]
     // Under the log this node's setting says nothing about the others.
     let mut synced = usize::from(fsync == Some(Fsync::Always) && !(is_shared && is_logged));
     if synced < wanted && can_sync {
-        synced = reach(core, (true, caller.writes.as_ref()), synced, wanted, until).await;
+        synced = reach(core, (true, caller.writes.as_ref()), synced, wanted, time_over(core, caller, until)).await;
     } else if synced < local {
         return Err(if fsync.is_some() { NO_SYNC } else { NO_DISK }.into());
     } else if synced < wanted {
-        sleep_until(until).await;
+        time_over(core, caller, until).await;
     }
     check_writes(core, caller, synced).await?;
     out.array(2);
@@ -167,15 +167,23 @@ fn with_primary(replicas: i64) -> usize {
     usize::try_from(replicas).unwrap_or(0).saturating_add(1)
 }
 
-fn deadline(timeout: &[u8]) -> Result<Instant, Refused> {
+/// `None` if there is no limit.
+fn deadline(timeout: &[u8]) -> Result<Option<Instant>, Refused> {
     let timeout = integer(timeout).map_err(|_| "ERR timeout is not an integer or out of range")?;
     let timeout = u64::try_from(timeout).map_err(|_| "ERR timeout is negative")?;
-    // A timeout of 0 means no limit.
-    Ok(Instant::now() + if timeout == 0 { LONGEST_WAIT } else { Duration::from_millis(timeout).min(LONGEST_WAIT) })
+    Ok(Instant::now().checked_add(Duration::from_millis(timeout)).filter(|_| timeout > 0))
 }
 
-async fn sleep_until(until: Instant) {
-    executor::sleep(until.saturating_duration_since(Instant::now())).await;
+/// Returns at the deadline, or within [`LONGEST_WAIT`] once no connection awaits the reply.
+async fn time_over(core: &CoreRc, caller: &Caller, until: Option<Instant>) {
+    loop {
+        let left = until.map_or(Duration::MAX, |until| until.saturating_duration_since(Instant::now()));
+        executor::sleep(left.min(LONGEST_WAIT)).await;
+        let is_heard = |(conn, _)| core.connections.borrow().as_ref().is_some_and(|all| all.is_listening(conn));
+        if left <= LONGEST_WAIT || !caller.reply_place.is_some_and(is_heard) {
+            return;
+        }
+    }
 }
 
 /// Of the shards that were written to under the log: the fewest complete copies in reach, and the most other ones.
@@ -194,13 +202,13 @@ fn copies_in_reach(core: &CoreRc, writes: Option<&Arc<ConnectionWrites>>) -> (us
     })
 }
 
-/// Raises the number of copies that hold the writes so far. Returns it when it is `wanted` or more, or at that time.
+/// Raises the number of copies that hold the writes so far. Returns it when it is `wanted` or more, or at the `end`.
 pub(super) async fn reach(
     core: &CoreRc,
     awaited: AwaitedWrites<'_>,
     mut known: usize,
     wanted: usize,
-    until: Instant,
+    end: impl Future<Output = ()>,
 ) -> usize {
     let (before, epoch) = (known, core.replicated_log().map_or(0, |log| log.view().map.epoch));
     let rise = async {
@@ -215,7 +223,7 @@ pub(super) async fn reach(
             }
         }
     };
-    future::or(rise, sleep_until(until)).await;
+    future::or(rise, end).await;
     awaited.1.filter(|_| known > before).inspect(|writes| writes.on_barriers((known as u8, awaited.0, epoch)));
     known
 }
