@@ -75,7 +75,7 @@ pub struct Config {
     /// The host name to which clients of Redis Cluster and of Sentinel are sent, in place of an IP address. The node
     /// does not resolve it. Default: empty, for none.
     pub advertise_hostname: String,
-    /// The version that `INFO`, `HELLO` and scripts report. It changes no command. Default: 7.4.0.
+    /// The version that `INFO`, `HELLO` and scripts report. It changes no command. Default: 8.4.0.
     pub redis_version: RedisVersion,
     /// The cores to run on. Default: half of the CPUs that the process may use. The others are for clients, or for
     /// the application.

@@ -86,7 +86,7 @@ pub(crate) enum SettingValue<'a> {
     Time(&'a mut Duration),
     /// `off`, `optional`, `required`.
     TlsUse(&'a mut Option<TlsMode>),
-    /// `7.4.0`.
+    /// `8.4.0`.
     Version(&'a mut super::RedisVersion),
     /// `yes` or `no`; a flag without a value means `yes`.
     YesNo(&'a mut bool),

@@ -37,13 +37,13 @@ class Suite:
     # The name of its file in left-out/.
     left_out: str = ""
     environment: str = "common"
-    # The version of Redis that the node must report, if its default will not do.
-    redis_version: str | None = None
+    # The version of Redis that the node reports. The suites choose their tests by it, and left-out/ fits that choice.
+    redis_version: str = "7.4.0"
     # The suite takes a server that reports a cluster for a Redis Cluster, and then tests its own client for that.
     needs_plain_server: bool = False
 
 
-def of_redis_py(name: str, needed: int, redis_version: str | None = None) -> Suite:
+def of_redis_py(name: str, needed: int, redis_version: str = Suite.redis_version) -> Suite:
     arguments = f"tests/test_{name}.py --redis-url {{url}} --redis-mod-url {{url}}"
     return Suite("redis-py", needed, arguments, "redis-py", redis_version=redis_version, needs_plain_server=True)
 
@@ -76,7 +76,7 @@ def server_for(suite: Suite, options: argparse.Namespace, log: Path) -> Iterator
         yield socket.gethostbyname(host), int(port)
         return
     flags = list(options.node_flag)
-    if suite.redis_version and not any(flag.startswith("--redis-version") for flag in flags):
+    if not any(flag.startswith("--redis-version") for flag in flags):
         flags += ["--redis-version", suite.redis_version]
     if options.on == "node" and "TEST_CORES" not in os.environ:
         deployment.CORES = itertools.repeat("4")

@@ -4,7 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 
 /// The version that a node reports unless it is told otherwise.
-pub const REDIS_VERSION: &str = "7.4.0";
+pub const REDIS_VERSION: &str = "8.4.0";
 
 /// A version of Redis, by which clients decide what they may use: major, minor and patch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -12,7 +12,7 @@ pub struct RedisVersion(pub [u8; 3]);
 
 impl Default for RedisVersion {
     fn default() -> RedisVersion {
-        RedisVersion([7, 4, 0])
+        RedisVersion([8, 4, 0])
     }
 }
 
@@ -28,7 +28,7 @@ impl FromStr for RedisVersion {
 
     /// Missing numbers are 0, because clients expect all three.
     fn from_str(text: &str) -> Result<RedisVersion, String> {
-        let (mut version, wrong) = ([0; 3], || format!("{text:?} is not a version such as `7.4.0`"));
+        let (mut version, wrong) = ([0; 3], || format!("{text:?} is not a version such as `8.4.0`"));
         for (nth, number) in text.split('.').enumerate() {
             *version.get_mut(nth).ok_or_else(wrong)? = number.parse().map_err(|_| wrong())?;
         }

@@ -61,7 +61,7 @@ fn assert_questions_are_answered(client: &mut Client, listener: &mut Client) {
         let [count, version, kind, listeners, slot] = reply.elements() else { panic!("{reply:?}") };
         assert_eq!(
             (count.integer(), text(version), text(kind), slot.integer()),
-            (1, "7".into(), "number".into(), 15495)
+            (1, "8".into(), "number".into(), 15495)
         );
         assert_eq!(listeners.elements(), [Reply::bulk("news"), Reply::Integer(1)]);
     }
