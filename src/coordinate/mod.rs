@@ -5,7 +5,7 @@
 //!   work ──▶ Coordination::run ──▶ results
 //!     ▲             │ nothing was done
 //!     └─────────────┴── MissingKeys: again, with more keys   ·   Moved: again, after a pause
-//!                       keys have new names: again, with those
+//!                       keys have new names: again, with those   ·   Locked: again, when the keys are free
 //! ```
 //!
 //! | file | decides |
@@ -14,6 +14,7 @@
 //! | `round` | how one core runs several works in a row |
 //! | `alone` | the [`Coordination`] of a node that is alone, within one core |
 //! | `primary` | that of a cluster, within one shard |
+//! | `lock_waits` | how work or a run that a lock has refused waits for its keys |
 //! | `reply_room` | when work with a long reply may go to its primary |
 //! | `runs` | where a run of the application goes, and how a run within one shard gets to its core |
 //! | `barriers` | how reads at level `one` come to show what a sequencer has answered |
@@ -33,6 +34,7 @@ mod captures;
 mod copies;
 mod detour;
 mod leased;
+mod lock_waits;
 mod primary;
 mod reply_room;
 mod round;
@@ -49,7 +51,7 @@ pub(crate) use barriers::{all_shards, pass_read_barriers};
 pub(crate) use captures::CaptureReader;
 pub(crate) use detour::Detour;
 pub(crate) use round::{RoundResults, WorkRound, failed};
-pub(crate) use runs::{RunOutcome, carry_runs, first_refusal, run_as_one_step, run_in_order};
+pub(crate) use runs::{RunOutcome, first_refusal, run_as_one_step, run_in_order, start_run_errands};
 pub(crate) use spanning::{at_one_moment, finish_overdue, first_round, flush, flush_cores, layout};
 pub(crate) use work::{PlacedWork, source_of};
 
@@ -66,6 +68,9 @@ const TRIES: (u32, Duration) = (200, Duration::from_millis(10));
 /// After so many new names in a row, work has the keys stay where they are. One that needs all shards could starve.
 const NAMES_BEFORE_PAUSE: u32 = 6;
 
+/// Work takes locks itself after so many waits for them.
+const MOST_LOCK_WAITS: u8 = 10;
+
 /// A way to keep other requests away from the keys of some work while it runs.
 trait Coordination {
     /// Runs the first works of a round, at least one, each as one step. The first is known to use `keys`.
@@ -76,13 +81,15 @@ trait Coordination {
 enum WorkRetry {
     /// The work has used a key that it had not named. The next try needs these.
     MissingKeys(KeySet),
+    /// It has met a lock in a cluster with a sequencer. To take them itself, it needs these keys.
+    Locked(KeySet),
     /// The keys are served elsewhere, or not at present.
     Moved,
 }
 
 /// Runs the first works of a round, at least one.
 pub(crate) async fn run(core: &CoreRc, round: &WorkRound) -> RoundResults {
-    let (mut renamed, mut more, mut names) = (None, None, 0);
+    let (mut renamed, mut more, mut names, mut lock_waits) = (None, None, 0, 0);
     for _ in 0..TRIES.0 {
         let round: &WorkRound = renamed.as_ref().unwrap_or(round);
         let keys = more.as_ref().unwrap_or(&round[0].keys);
@@ -103,10 +110,28 @@ pub(crate) async fn run(core: &CoreRc, round: &WorkRound) -> RoundResults {
                 (renamed, more) = (Some(WorkRound::from([round[0].renamed(core)])), None);
             }
             Err(WorkRetry::MissingKeys(keys)) => more = Some(keys),
+            Err(WorkRetry::Locked(keys)) => {
+                lock_waits += 1;
+                if lock_waits > MOST_LOCK_WAITS || !Box::pin(await_locks(core, &round[0], lock_waits)).await {
+                    more = Some(keys);
+                }
+            }
             Err(WorkRetry::Moved) => executor::sleep(TRIES.1).await,
         }
     }
     failed(1, &if names > 0 { WorkError::Unavailable(STILL_MOVING.into()) } else { WorkError::NoLog })
+}
+
+/// Waits until the keys that work names are free. Returns whether another try without locks makes sense.
+async fn await_locks(core: &CoreRc, placed: &PlacedWork, waits: u8) -> bool {
+    if waits > 2 {
+        // The lock may be on a key that it does not name.
+        executor::sleep(Duration::from_millis(1 << (waits - 3))).await;
+    }
+    let keys = placed.named_keys(core);
+    // A moved key looks like a locked one, and only the ledger tells them apart.
+    lock_waits::await_keys(core, keys.iter().map(Vec::as_slice), waits).await.is_empty()
+        && core.topology.owners.layout_version() == placed.layout
 }
 
 /// Waits for a newer layout than that of work which has been refused so many times.

@@ -1,7 +1,7 @@
 //! Coordination in a cluster. Work runs on the primary of its first key, within that shard. If it needs
 //! further shards and the cluster [spans](gridkv_net::request::KeyPlacement::spans), it is passed on to `spanning`.
 //!
-//! A sequencer reaches all shards, so it passes on only what meets a lock or needs whole shards.
+//! A sequencer reaches all shards, so it passes on only what needs whole shards, or meets locks again and again.
 //!
 //! Work that names no key is tried here first: it ends, or tells the first key that it uses.
 
@@ -143,7 +143,13 @@ async fn at_primary_of(
     round: &WorkRound,
 ) -> Result<RoundResults, WorkRetry> {
     let (began, host) = (Instant::now(), spanning::ShardHost::new(core, level_of(round[0].level), round[0].layout));
-    let wider = || WorkRetry::MissingKeys(if kind == ShareKind::Sequenced { keys.with_locks() } else { keys.opened() });
+    let wider_keys = || if kind == ShareKind::Sequenced { keys.with_locks() } else { keys.opened() };
+    let wider = || {
+        if kind == ShareKind::Sequenced {
+            round[0].note_need_of_locks();
+        }
+        WorkRetry::MissingKeys(wider_keys())
+    };
     let (first, mut has_sources, mut crampings) = (&round[0], false, 0);
     let usual =
         if first.work.is_limited && !may_meet_old_primary(core) { ReplyAllowance::SHORT } else { ReplyAllowance::ANY };
@@ -204,7 +210,11 @@ async fn at_primary_of(
                 Some(&round[results.len()]).filter(|it| it.keys.shard(core.topology.owners.keyspace()) == Some(shard));
             strayed.iter().flat_map(|it| &it.work.sources).for_each(|source| source.strays.store(true, Relaxed));
         }
-        Some(Err(WorkHalt::Locked)) | None => {}
+        Some(Err(WorkHalt::Locked(_))) if results.is_empty() => {
+            let waits = has_sequencer(core, first.level) && !first.is_impatient();
+            return Err(if waits { WorkRetry::Locked(wider_keys()) } else { WorkRetry::MissingKeys(wider_keys()) });
+        }
+        Some(Err(WorkHalt::Locked(_))) | None => {}
         Some(_) if results.is_empty() => return Err(WorkRetry::Moved),
         Some(_) => {}
     }

@@ -1,17 +1,18 @@
 //! Leads calls of the application as one run: to the cores of a node that is alone, or to the sequencer of its cluster.
-//! Carries a run within one shard to the core of that shard.
+//! Carries a run within one shard to the core of that shard, and waits for the keys of one that a lock has refused.
 //!
 //! Not here: the course of a run (`data/sequenced`, `cluster/requests/runs`), and which calls join one (`handle`).
 
 use gridkv_cluster::quorum::Level;
-use gridkv_engine::hash::KeyHash;
+use gridkv_engine::hash::{KeyHash, ShardId};
 use gridkv_net::frame::{Batch, FrameKind};
 use gridkv_net::sequence::RunRefusal;
 
 use super::barriers::{await_copies, copies_may_lag};
+use super::lock_waits::await_keys;
 use super::spanning::ShardHost;
 use super::work::has_sequencer;
-use crate::cluster::requests::{CarriedRun, RUN_REPLY_LOST, ShareKind, keys_of_run};
+use crate::cluster::requests::{RUN_REPLY_LOST, RunErrand, ShareKind, keys_of_run};
 use crate::cores::{CoreRc, spawn_counted};
 use crate::data::atomic::WorkError;
 use crate::data::calls::CallParcel;
@@ -106,15 +107,32 @@ async fn send_to_sequencer(core: &CoreRc, frames: &mut Batch, layout: u64, is_wh
     Some(RunOutcome::Replies(replies))
 }
 
-/// Starts a task for each run that must be carried. Returns whether there was one.
+/// Starts a task for each errand of this core's runs. Returns whether there was one.
 #[inline]
-pub(crate) fn carry_runs(core: &CoreRc) -> bool {
-    let runs = core.cluster_part.borrow_mut().as_mut().map(|part| part.take_carried_runs());
-    runs.into_iter().flatten().map(|run| carry(core, run)).count() > 0
+pub(crate) fn start_run_errands(core: &CoreRc) -> bool {
+    let errands = core.cluster_part.borrow_mut().as_mut().map(|part| part.take_run_errands());
+    let start = |errand| match errand {
+        RunErrand::Carry { number, shard, request } => carry(core, number, shard, request),
+        RunErrand::AwaitKeys { number, keys, waits } => wait(core, number, keys, waits),
+    };
+    errands.into_iter().flatten().map(start).count() > 0
 }
 
 #[inline(never)]
-fn carry(core: &CoreRc, CarriedRun { number, shard, request }: CarriedRun) {
+fn wait(core: &CoreRc, number: usize, keys: Vec<(u32, Vec<u8>)>, waits: u8) {
+    drop(spawn_counted(core, async move |core| {
+        let silent = await_keys(core, keys.iter().map(|(_, key)| &key[..]), waits).await;
+        let keyspace = core.topology.owners.keyspace();
+        let held_up = keys.iter().filter(|(_, key)| silent.contains(&keyspace.shard(keyspace.locate(key))));
+        if let Some(part) = &mut *core.cluster_part.borrow_mut() {
+            part.end_wait_of_run(&mut core.state.borrow_mut(), number, held_up.map(|(request, _)| *request).min());
+        }
+        core.kick();
+    }));
+}
+
+#[inline(never)]
+fn carry(core: &CoreRc, number: usize, shard: ShardId, request: Vec<u8>) {
     drop(spawn_counted(core, async move |core| {
         // The request has its own stamp.
         let host = ShardHost::new(core, Level::Quorum, 0);

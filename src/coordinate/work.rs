@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
@@ -27,6 +27,9 @@ use crate::data::replies::error_reply;
 use crate::data::run::whole::writes;
 use crate::data::share::MOST_SHARED;
 use crate::metrics::Watch;
+
+/// The value of [`ScriptSource::impatient_calls`] after a call that has needed locks.
+const IMPATIENT_CALLS: u8 = 64;
 
 /// Whether work with so many keys and bytes would hold a core of a cluster for too long if it ran in one go. It runs
 /// alone, shard by shard, under locks.
@@ -120,7 +123,10 @@ impl PlacedWork {
 
     /// The same work, which has had this try.
     pub(crate) fn after(mut self, tried: ScriptTry) -> PlacedWork {
-        self.keys.is_open |= tried.has_strayed;
+        if tried.has_strayed {
+            self.keys.is_open = true;
+            self.note_need_of_locks();
+        }
         self.work.accounted = (tried.accounted as usize).into();
         self
     }
@@ -250,6 +256,29 @@ impl PlacedWork {
             self.is_outdated |= rules.is_outdated(key);
             self.keys.add(keyspace.locate(key));
         }
+    }
+
+    /// It needs locks, whatever other work does. Its scripts will probably need them again.
+    pub(super) fn note_need_of_locks(&self) {
+        let counts = self.work.sources.iter().map(|source| &source.impatient_calls);
+        // The cores must not share a word that changes with each call.
+        let low = counts.filter(|calls| calls.load(Ordering::Relaxed) < IMPATIENT_CALLS / 2);
+        low.for_each(|calls| calls.store(IMPATIENT_CALLS, Ordering::Relaxed));
+    }
+
+    /// It has met a lock. Returns whether it should take locks itself, because a wait would probably be in vain.
+    pub(super) fn is_impatient(&self) -> bool {
+        let take = |calls: &AtomicU8| calls.try_update(Ordering::Relaxed, Ordering::Relaxed, |it| it.checked_sub(1));
+        self.work.sources.iter().any(|source| take(&source.impatient_calls).is_ok())
+    }
+
+    /// The inner keys that it watches, names or declares.
+    pub(super) fn named_keys(&self, core: &CoreRc) -> Vec<Vec<u8>> {
+        let (state, mut keys) = (core.state.borrow(), Vec::new());
+        let steps = Transaction::read(&self.work.packed).expect("this node has packed it");
+        keys.extend(steps.watched().map(|watched| watched.key.to_vec()));
+        self.work.each_key(state.store.together(), &mut |key| keys.push(key.to_vec()));
+        keys
     }
 
     /// Packs a command, and notes its keys. Fails if it calls a script that cannot run.

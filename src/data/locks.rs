@@ -2,7 +2,7 @@
 //!
 //! The rules are those of a shard in a cluster ([`gridkv_cluster::spanning`]). A lock is granted or refused at once.
 //! A transaction that was refused *claims* its keys against all younger ones. A plain request that waits claims its
-//! keys against all transactions that hold nothing here.
+//! keys against all transactions that hold nothing here. So does work of one core, until it has tried again.
 //!
 //! Cores do not fail one by one, so there is no ledger, no fence and no recovery. The decision is one word that all
 //! cores of a try can see: its [`TryFate`].
@@ -201,6 +201,8 @@ pub(crate) struct CoreLockTable {
     holders: NumberMap<u64, LockHolder>,
     /// `None` stands for all keys. A claim ends with its transaction.
     claims: BTreeMap<Option<KeyHash>, (Seniority, Weak<LocalTerms>)>,
+    /// The claims of such work. All that waits for a key shares one token.
+    awaited: BTreeMap<KeyHash, Weak<()>>,
     hints: Vec<(Seniority, LockHint)>,
     pub(crate) unlocked_work: Vec<UnlockedWork>,
     /// The shares that have come, and wait for their place in the sequence.
@@ -228,7 +230,7 @@ impl LockPlace<'_> {
     /// The most senior of all that keep a try from these keys, or from all. If there is one, the try claims them.
     pub(crate) fn rival(&mut self, owner: &LocalTry, keys: &[KeyHash], is_whole: bool) -> Option<Seniority> {
         let Some(sequenced) = self.sequenced else { return Some(Seniority::default()) };
-        let CoreLockTable { holders, claims, unlocked_work, .. } = &mut *self.locks;
+        let CoreLockTable { holders, claims, awaited, unlocked_work, .. } = &mut *self.locks;
         let (own, pins) = (owner.number(), self.store.pins());
         let of_all = is_whole.then(|| holders.keys().copied()).into_iter().flatten();
         let held = keys.iter().filter_map(|key| pins.holder(*key)).chain(of_all).filter(|holder| *holder != own);
@@ -240,7 +242,10 @@ impl LockPlace<'_> {
             let of_all = is_whole.then(|| claims.values()).into_iter().flatten();
             let claimed = wanted().chain([None]).filter_map(|key| claims.get(&key)).chain(of_all);
             let seniors = claimed.map(|(claimant, _)| *claimant).filter(|claimant| *claimant < owner.seniority);
-            let is_awaited = !unlocked_work.is_empty() || wanted().any(|key| self.cold.awaits_lock(key));
+            awaited.retain(|_, token| token.strong_count() > 0);
+            let is_awaited = !unlocked_work.is_empty()
+                || wanted().any(|key| self.cold.awaits_lock(key))
+                || !awaited.is_empty() && wanted().any(|key| key.is_none_or(|key| awaited.contains_key(&key)));
             rival = rival.into_iter().chain(seniors).chain(is_awaited.then(Seniority::default)).min();
         }
         if rival.is_none() && !sequenced.is_empty() && (is_whole || owner.has_read()) {
@@ -281,6 +286,19 @@ impl LockPlace<'_> {
         true
     }
 
+    /// Claims a key for work of the core `home`. Returns the token of the claim, and who tells of the lock's release.
+    /// Call [`CoreLockTable::end_wait`] when the token is dropped.
+    pub(crate) fn await_key(&mut self, key: KeyHash, home: CoreId) -> (Arc<()>, Option<oneshot::Receiver<()>>) {
+        let token = self.locks.awaited.get(&key).and_then(Weak::upgrade).unwrap_or_default();
+        self.locks.awaited.insert(key, Arc::downgrade(&token));
+        let released = self.store.pins().holder(key).map(|holder| {
+            let (tell, told) = oneshot::channel();
+            self.locks.hints.push((self.locks.holder(holder).seniority, (home, tell)));
+            told
+        });
+        (token, released)
+    }
+
     /// Drops the locks of a try. Returns the time of the first, if it had any.
     pub(crate) fn release(&mut self, owner: &LocalTry) -> Option<Millis> {
         let (holder, pins) = (self.locks.holders.remove(&owner.number())?, self.store.pins_mut());
@@ -305,6 +323,15 @@ impl CoreLockTable {
     pub(crate) fn add_hint(&mut self, rival: Seniority, hint: LockHint) {
         self.hints.retain(|(_, (_, tell))| !tell.is_canceled());
         self.hints.push((rival, hint));
+    }
+
+    /// Ends the claim of a key if no work has its token. Returns those who may have waited for that.
+    pub(crate) fn end_wait(&mut self, key: KeyHash) -> Vec<LockHint> {
+        if self.awaited.get(&key).is_some_and(|token| token.strong_count() > 0) {
+            return Vec::new();
+        }
+        self.awaited.remove(&key);
+        self.hints.extract_if(.., |(rival, _)| *rival == Seniority::default()).map(|(_, hint)| hint).collect()
     }
 
     /// Those who have waited for a try, or for plain requests.

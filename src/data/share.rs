@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!   request   u8 kind │ by kind:  check              u8 flags │ u8 database │ packed transaction
+//!                                 await keys         as check, with 4 × the ms of its claim as flags
 //!                                 commands, collect  u8 protocol │ u8 is limited │ packed transaction
 //!                                 changes            u16 flushed databases, 0xFFFF for all │ lent entries
 //!                                 further changes    32 bytes of flushed databases │ lent entries
@@ -41,6 +42,8 @@ pub(crate) const MOST_FORESEEN: usize = 1 << 20;
 /// Most bytes of all shares of a transaction that are not staged, and of what one shard lends to another node. With
 /// their heads they fit into one message.
 pub(crate) const MOST_SHARED: usize = 48 << 20;
+/// The longest claim of [`ShareRequest::AwaitKeys`].
+pub(crate) const MOST_CLAIM_MS: u8 = 63;
 const ALL_DATABASES: u8 = u8::MAX;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,6 +56,8 @@ pub(crate) enum ShareRequest<'a> {
         /// The database whose keys are counted; `None` for all.
         counted: Option<Database>,
     },
+    /// Waits for the locks of the watched keys, and claims those for at least 1 ms after their release. It has no reply.
+    AwaitKeys { claim_ms: u8, packed: &'a [u8] },
     /// Runs commands. The reply has a field for each: the number that it sets besides, and its reply.
     Commands { packed: &'a [u8], protocol: Protocol, is_limited: bool },
     /// The same for commands that only read. A first field has the `WATCH` state of each of their keys.
@@ -159,6 +164,7 @@ impl<'a> ShareRequest<'a> {
             ShareRequest::Check { packed, takes_memory, sets_expiry, counted } => {
                 ([0, u8::from(takes_memory) + 2 * u8::from(sets_expiry), number(counted)], packed)
             }
+            ShareRequest::AwaitKeys { claim_ms, packed } => ([0, claim_ms << 2, ALL_DATABASES], packed),
             ShareRequest::Commands { packed, protocol, is_limited } => {
                 ([1, protocol.flag(), is_limited.into()], packed)
             }
@@ -220,6 +226,7 @@ impl<'a> ShareRequest<'a> {
         let (&[kind, first, second], mut rest) = bytes.split_first_chunk()?;
         let (protocol, is_limited) = (Protocol::from_flag(first), second != 0);
         Some(match kind {
+            0 if first >> 2 != 0 => ShareRequest::AwaitKeys { claim_ms: first >> 2, packed: rest },
             0 => ShareRequest::Check {
                 packed: rest,
                 takes_memory: first & 1 != 0,

@@ -174,7 +174,7 @@ pub(crate) fn turn(core: &CoreRc, clock_due: bool) -> bool {
         core.update_for_threads();
         core.topology.tell_control(adopted);
     }
-    work |= detours::begin_errands(core) | crate::coordinate::carry_runs(core);
+    work |= detours::begin_errands(core) | crate::coordinate::start_run_errands(core);
     if core.replicated_log().is_some_and(|log| log.has_overdue()) {
         crate::coordinate::finish_overdue(core);
     }

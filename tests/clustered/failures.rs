@@ -195,3 +195,72 @@ fn a_planned_shrink_to_one_node_gives_no_error() {
     });
     assert_eq!(BTreeSet::from_iter(cluster.ask(0, "MGET a b c d e f").elements().iter().map(text)).len(), 1);
 }
+
+/// A script that calls `DBSIZE` locks all shards. This one holds them for so many seconds.
+const LOCKING_SCRIPT: &str = "redis.call('DBSIZE') local began = os.clock() while os.clock() < began + ARGV[1] do end";
+
+#[test]
+fn a_long_lock_leaves_no_gap_between_the_commands_of_a_packet() {
+    let (cluster, is_over) = (Cluster::with_cores([1; 3], &[]), &AtomicBool::new(false));
+    let lead = cluster.sequencer();
+    thread::scope(|scope| {
+        let _end = RaiseOnDrop(is_over);
+        for mut client in [lead, lead + 1, lead + 1].map(|at| cluster.nodes[at % 3].connect()) {
+            scope.spawn(move || {
+                while !is_over.load(Ordering::Relaxed) {
+                    send(&mut client, &["RPUSH queue job", "LLEN queue", "DEL queue"].map(words));
+                    assert_eq!([(); 3].map(|()| client.receive()), [1; 3].map(Reply::Integer));
+                }
+            });
+        }
+        let mut locker = cluster.nodes[(lead + 2) % 3].connect();
+        (0..3).for_each(|_| assert_eq!(locker.call(&["EVAL", LOCKING_SCRIPT, "0", "0.5"]), Reply::Null));
+    });
+}
+
+/// Work that took locks because it has met one would refuse the next, for as long as the load lasts.
+fn assert_that_scripts_take_no_locks_after_one(nodes: &[Node], keys: &str) {
+    let (is_over, mut admin) = (&AtomicBool::new(false), nodes[0].connect());
+    let script = &format!("EVAL return{{redis.call('INCR',KEYS[1]),redis.call('INCR',KEYS[2])}} 2 {keys}");
+    let locked_at =
+        |node: &Node| ["spanning_transactions", "holds"].map(|it| info_number(&mut node.connect(), "stats", it));
+    let with_locks = || nodes.iter().flat_map(locked_at).sum::<usize>();
+    let count = || ask(&mut nodes[0].connect(), script).elements()[0].integer();
+    thread::scope(|scope| {
+        let _end = RaiseOnDrop(is_over);
+        for mut client in Vec::from_iter((0..24).map(|nth| nodes[nth % nodes.len()].connect())) {
+            scope.spawn(move || {
+                while !is_over.load(Ordering::Relaxed) {
+                    assert!(!ask(&mut client, script).is_error());
+                }
+            });
+        }
+        assert_eq!(admin.call(&["EVAL", LOCKING_SCRIPT, "0", "0.1"]), Reply::Null);
+        until("the scripts run without locks", || {
+            let (locked, first) = (with_locks(), count());
+            until("the scripts go on", || (count() > first + 100).then_some(()));
+            (with_locks() == locked).then_some(())
+        });
+    });
+}
+
+#[test]
+fn scripts_that_have_met_a_lock_go_on_without_locks() {
+    assert_that_scripts_take_no_locks_after_one(&[Node::with_cores(2)], "{a}1 {a}2");
+    assert_that_scripts_take_no_locks_after_one(&Cluster::with_cores([1; 3], &[]).nodes, "a b");
+    let cluster = Cluster::with_cores([2; 3], &[]);
+    assert_that_scripts_take_no_locks_after_one(&cluster.nodes, "a b");
+    assert_that_scripts_take_no_locks_after_one(&cluster.nodes, "{a}1 {a}2");
+}
+
+#[test]
+fn wait_without_a_timeout_outlasts_a_minute() {
+    let node = Node::with_cores(1);
+    let (mut endless, mut patient) = (node.connect(), node.connect());
+    send(&mut endless, &[words("WAIT 1 0")]);
+    send(&mut patient, &[words("WAIT 1 62000")]);
+    patient.socket().set_read_timeout(Some(Duration::from_secs(100))).unwrap();
+    assert_eq!(patient.receive(), Reply::Integer(0));
+    endless.socket().set_nonblocking(true).unwrap();
+    assert_eq!(endless.socket().peek(&mut [0]).unwrap_err().kind(), std::io::ErrorKind::WouldBlock);
+}

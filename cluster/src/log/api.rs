@@ -195,6 +195,11 @@ pub trait RequestRunner {
         false
     }
 
+    /// For how long a request that has waited for a lock keeps new locks off its keys after the release.
+    fn claim_ms(&mut self, _request: &[u8]) -> Millis {
+        0
+    }
+
     /// Runs a request, and appends its reply.
     fn run(&mut self, run: RequestRun<'_>, reply: &mut Vec<u8>);
 

@@ -101,7 +101,12 @@ fn claims_keys(cx: &mut ShardContext<'_>, runner: &mut impl RequestRunner, reque
         _ => false,
     };
     if waits {
-        runner.keys(request.bytes, &mut |key| cx.core.locks.on_waiting(cx.shard, cx.term, Some(cx.store.locate(key))));
+        let claim_ms = runner.claim_ms(request.bytes);
+        runner.keys(request.bytes, &mut |key| {
+            let key = Some(cx.store.locate(key));
+            cx.core.locks.on_waiting(cx.shard, cx.term, key);
+            cx.core.locks.claim_at_release(cx.shard, cx.term, key, claim_ms);
+        });
     }
     waits
 }

@@ -12,7 +12,8 @@
 //! The rest lasts for one term. That is enough for a *fence*, because a try commits in only one term of its anchor.
 //!
 //! *Claims* prevent starvation. A transaction that has found a key locked claims it against all younger ones for a
-//! moment. A plain request that waits claims its keys against all transactions that hold nothing in the shard.
+//! moment. A plain request that waits claims its keys against all transactions that hold nothing in the shard. One that
+//! waits in the place of a refused request keeps them for a moment after the release.
 //!
 //! Not here: making the record of a step, and holding plain requests back (`log/steps.rs`).
 
@@ -129,6 +130,8 @@ struct LockTable {
     claims: BTreeMap<ClaimedKey, (Seniority, Millis)>,
     /// The claims of plain requests; false until the present turn has renewed one.
     awaited: BTreeMap<ClaimedKey, bool>,
+    /// The claims that begin when keys become free, with their lengths.
+    at_release: BTreeMap<ClaimedKey, Millis>,
     seen: BTreeMap<TryField, SeenTry>,
     /// When a long ledger is searched next.
     search_at: Millis,
@@ -169,6 +172,14 @@ impl LockTables {
         }
     }
 
+    /// It also keeps new locks off that key for so long after the next release.
+    pub(crate) fn claim_at_release(&mut self, shard: ShardId, term: u64, key: ClaimedKey, ms: Millis) {
+        let claims = &mut self.of(shard, term).at_release;
+        if ms > claims.get(&key).copied().unwrap_or(0) && claims.len() < MOST_CLAIMS {
+            claims.insert(key, ms);
+        }
+    }
+
     /// Whether plain requests wait in a shard.
     pub(crate) fn is_awaited(&self, shard: ShardId) -> bool {
         self.tables.get(&shard).is_some_and(|table| !table.awaited.is_empty()) || self.walks.has(shard)
@@ -199,7 +210,7 @@ impl LockTables {
     pub(crate) fn on_step(&mut self, place: &mut StepPlace<'_>, txn: &TxnTry, step: &TxnStep<'_>) -> StepEffect {
         let is_paused = place.now.mono < self.paused_until;
         let table = self.of(place.shard, place.term);
-        match step {
+        let effect = match step {
             TxnStep::Lock(scope) => match table.admit(place, txn, scope, is_paused) {
                 Ok(reply) if lock(place, txn, scope) => StepReply::Done(&reply).into(),
                 Ok(_) => StepReply::NotNow.into(),
@@ -227,7 +238,13 @@ impl LockTables {
                 }
                 StepEffect { frees: place.store.ledger(place.shard).is_none(), ..StepReply::Done(&[]).into() }
             }
+        };
+        if effect.frees {
+            let room = MOST_CLAIMS.saturating_sub(table.claims.len());
+            let begun = std::mem::take(&mut table.at_release).into_iter().take(room);
+            table.claims.extend(begun.map(|(key, ms)| (key, (Seniority::default(), place.now.mono + ms))));
         }
+        effect
     }
 
     /// Looks for overdue transactions in a shard that this core serves in a term.
@@ -272,6 +289,7 @@ impl LockTables {
         if let Some(table) = self.tables.get_mut(&shard) {
             table.seen.clear();
             table.awaited.clear();
+            table.at_release.clear();
             table.claims.retain(|_, (_, until)| now < *until);
         }
     }

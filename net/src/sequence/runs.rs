@@ -100,6 +100,8 @@ pub struct RunTerms {
     pub is_ordered: bool,
     /// Whether it waits for locks, and transactions give way to it.
     pub is_insistent: bool,
+    /// In a cluster it waits for locks before it is sent. This is the number of that wait, or 0.
+    pub lock_waits: u8,
     /// The cores with a cluster's primaries, if it goes to the sequencer. Each request then has the keys of one.
     pub remote_cores: Option<PrimaryCores>,
     /// Whether one of its commands needs several of those at once. It then goes whole, as if to one core.

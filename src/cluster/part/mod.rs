@@ -53,8 +53,8 @@ use crate::cluster::control;
 use crate::cluster::lead_load::{LeadLoad, LeadTotals};
 use crate::cluster::paused::{PausedRequest, PausedRequests, STILL_PAUSED};
 use crate::cluster::requests::{
-    AskedRequest, CarriedRun, EndedRequests, HeldRequest, LineErrand, MAX_REQUESTS, OrderReply, Origin, RequestContext,
-    RequestReplies, Requests, ShardOrder, ShareKind, ShareReply, ShareTerms, terms_of_calls,
+    AskedRequest, EndedRequests, HeldRequest, LineErrand, MAX_REQUESTS, OrderReply, Origin, RequestContext,
+    RequestReplies, Requests, RunErrand, ShardOrder, ShareKind, ShareReply, ShareTerms, terms_of_calls,
 };
 use crate::cluster::routes::Routes;
 use crate::cluster::sharing::WaitingMap;
@@ -442,10 +442,15 @@ impl ClusterPart {
         requests.direct.begin_run(&mut lent, (&terms, Some(group)), frames);
     }
 
-    /// The runs within a shard of another core. Each must get [`ClusterPart::end_carried_run`].
+    /// Each must get [`ClusterPart::end_carried_run`] or [`ClusterPart::end_wait_of_run`].
     #[inline]
-    pub(crate) fn take_carried_runs(&mut self) -> Vec<CarriedRun> {
-        self.requests.direct.take_carried_runs()
+    pub(crate) fn take_run_errands(&mut self) -> Vec<RunErrand> {
+        self.requests.direct.take_run_errands()
+    }
+
+    pub(crate) fn end_wait_of_run(&mut self, state: &mut CoreState, number: usize, end: Option<u32>) {
+        let (requests, mut lent) = self.lend(state);
+        requests.direct.end_wait_of_run(&mut lent, number, end);
     }
 
     pub(crate) fn end_carried_run(&mut self, state: &mut CoreState, number: usize, result: Result<&[u8], &str>) {

@@ -51,7 +51,7 @@ use super::plan::{self, CROSS_SLOT, CommandClass};
 use super::replies::{AskedRequest, abridged};
 use super::returned_reads::ReturnedReads;
 use super::runner::{LONGEST_TURN, LogRunner};
-use super::runs::{CarriedRun, PendingRuns};
+use super::runs::{PendingRuns, RunErrand};
 use super::searches::PeerSearches;
 use super::{
     LONG_COMMAND, MAX_BYTES, MAX_MESSAGE, Origin, RequestContext, RequestLoad, give_back, level_of, own_uses, writer_of,
@@ -388,16 +388,20 @@ impl DirectRequests {
 
     #[inline]
     pub(crate) fn has_runs_to_carry(&self) -> bool {
-        !self.runs.carried.is_empty()
+        !self.runs.errands.is_empty()
     }
 
-    /// The runs that are for other cores.
     #[inline]
-    pub(crate) fn take_carried_runs(&mut self) -> Vec<CarriedRun> {
-        std::mem::take(&mut self.runs.carried)
+    pub(crate) fn take_run_errands(&mut self) -> Vec<RunErrand> {
+        std::mem::take(&mut self.runs.errands)
     }
 
-    /// Ends one of those with its reply, or with the text of its error.
+    /// Ends a [`RunErrand::AwaitKeys`], with the first request whose shard has not answered.
+    pub(crate) fn end_wait_of_run(&mut self, lent: &mut RequestContext<'_>, number: usize, end: Option<u32>) {
+        self.runs.end_wait((lent, &mut self.load), number, end);
+    }
+
+    /// Ends a [`RunErrand::Carry`] with its reply, or with the text of its error.
     pub(crate) fn end_carried_run(
         &mut self,
         lent: &mut RequestContext<'_>,

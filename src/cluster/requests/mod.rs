@@ -75,7 +75,7 @@ pub(crate) use held::{HeldRequest, LineErrand, layout_of};
 pub(crate) use memory::need_of_copies;
 pub(crate) use replies::{AskedRequest, EndedRequests, RequestReplies};
 pub(crate) use reply_window::{ReplyWindow, WINDOW_BYTES};
-pub(crate) use runs::{CarriedRun, REPLY_LOST as RUN_REPLY_LOST, keys_of_run, may_join_run, terms_of_calls};
+pub(crate) use runs::{REPLY_LOST as RUN_REPLY_LOST, RunErrand, keys_of_run, may_join_run, terms_of_calls};
 
 use crate::config::MAX_REPLICATED_VALUE;
 use crate::config::settings::Settings;

@@ -104,6 +104,13 @@ impl RequestRunner for LogRunner<'_> {
         }
     }
 
+    fn claim_ms(&mut self, request: &[u8]) -> Millis {
+        encoding::with_start(request, self.tables, |request| match request {
+            Ok(LoggedRequest::Share(ShareRequest::AwaitKeys { claim_ms, .. })) => claim_ms.into(),
+            _ => 0,
+        })
+    }
+
     fn sees_all_keys(&mut self, store: &mut Store, shard: ShardId, request: &[u8], wall: Millis) -> bool {
         encoding::with_start(request, self.tables, |request| match request {
             // It tells its reader to come back instead.
@@ -481,7 +488,7 @@ impl LogRunner<'_> {
                 Err(NO_LOG.to_owned())
             }
             // Its sender tries again.
-            Err(WorkHalt::Locked) if !may_span => Err(NO_LOG.to_owned()),
+            Err(WorkHalt::Locked(_)) if !may_span => Err(NO_LOG.to_owned()),
             result => {
                 let shown = result.iter().map(|result| &result.shown).filter(|shown| !shown.are_for_sender);
                 shown.for_each(|shown| self.messages.show_script_lines(shown));

@@ -63,7 +63,10 @@ impl LogRunner<'_> {
     pub(super) fn each_key_of_share(request: ShareRequest<'_>, each: &mut dyn FnMut(&[u8])) {
         if let ShareRequest::Layout { is_final: true } = request {
             each(&layout::key_of(LAYOUT_SHARD));
-        } else if let ShareRequest::Check { packed, .. } | ShareRequest::Collect { packed, .. } = request {
+        } else if let ShareRequest::Check { packed, .. }
+        | ShareRequest::Collect { packed, .. }
+        | ShareRequest::AwaitKeys { packed, .. } = request
+        {
             Transaction::read(packed).iter().flat_map(Transaction::watched).for_each(|watched| each(watched.key));
             Transaction::each_command(packed, |spec, args| {
                 spec.keys(args).filter(|_| plan::fits(spec, args).is_ok()).for_each(|at| each(args[at]));

@@ -174,7 +174,7 @@ impl CoreState {
             Ok(Ok(())) => {}
             Ok(Err(halt)) => {
                 out.truncate(start);
-                let has_strayed = matches!(halt, WorkHalt::Beyond(_) | WorkHalt::AllShards(_) | WorkHalt::Locked);
+                let has_strayed = matches!(halt, WorkHalt::Beyond(_) | WorkHalt::AllShards(_) | WorkHalt::Locked(None));
                 return Err(ScriptTry { accounted, has_strayed, is_late: true });
             }
             Err(_) => {

@@ -215,7 +215,7 @@ impl<'a, 'h> WorkReach<'a, 'h> {
         }
         match (&mut self.span, hash) {
             (KeySpan::Lent(lent), _) => lent.on_use(store, key),
-            (KeySpan::Core, hash) if store.pins().holder_of(hash, key).is_some() => Err(WorkHalt::Locked),
+            (KeySpan::Core, hash) if store.pins().holder_of(hash, key).is_some() => Err(WorkHalt::Locked(Some(hash))),
             (KeySpan::Core, _) if store.together().is_outdated(key) => Err(WorkError::Moved.into()),
             (KeySpan::Core, hash) if store.entries().owns(hash) => Ok(()),
             (KeySpan::Core | KeySpan::Nothing, _) => Err(WorkHalt::Beyond(key.to_vec())),
@@ -225,11 +225,15 @@ impl<'a, 'h> WorkReach<'a, 'h> {
                         return Err(WorkHalt::Beyond(key.to_vec()));
                     }
                     used.add(store.keyspace().shard(hash));
-                    return if is_in_the_way(store, *layout, (hash, key)) { Err(WorkHalt::Locked) } else { Ok(()) };
+                    return if is_in_the_way(store, *layout, (hash, key)) {
+                        Err(WorkHalt::Locked(None))
+                    } else {
+                        Ok(())
+                    };
                 }
                 let first = self.first_key.get_or_insert_with(|| key.to_vec());
                 match store.keyspace().shard(hash) == *shard {
-                    true if store.is_barred(hash, key) => Err(WorkHalt::Locked),
+                    true if store.is_barred(hash, key) => Err(WorkHalt::Locked(None)),
                     true => Ok(()),
                     false if *may_span => Err(WorkHalt::Beyond(key.to_vec())),
                     false => Err(WorkHalt::refused(together::apart(first, key))),
@@ -265,8 +269,8 @@ impl<'a, 'h> WorkReach<'a, 'h> {
             let may_leave = spec.may_leave_shard(args, store.keyspace(), &self.together);
             match self.span {
                 _ if spec.keys(args).any(|at| self.is_further(args[at])) => return Err(WorkHalt::AllShards(spec.name)),
-                KeySpan::Shard(shard, _) if store.entries().has_ledger(shard) => return Err(WorkHalt::Locked),
-                KeySpan::Core if !store.pins().is_empty() => return Err(WorkHalt::Locked),
+                KeySpan::Shard(shard, _) if store.entries().has_ledger(shard) => return Err(WorkHalt::Locked(None)),
+                KeySpan::Core if !store.pins().is_empty() => return Err(WorkHalt::Locked(None)),
                 KeySpan::Core | KeySpan::Shard(_, true) if may_leave => return Err(WorkHalt::AllShards(spec.name)),
                 // The command itself refuses a key of another shard.
                 _ => {}

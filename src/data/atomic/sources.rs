@@ -5,7 +5,7 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize};
 
 use arc_swap::ArcSwap;
 
@@ -28,14 +28,16 @@ pub(crate) struct ScriptSource {
     pub(crate) publishes: AtomicBool,
     /// Whether a run in a cluster has left the shard of its declared keys.
     pub(crate) strays: AtomicBool,
+    /// So many further calls that meet a lock take locks at once, because one has needed them lately.
+    pub(crate) impatient_calls: AtomicU8,
     /// The length of its long replies in a cluster. It sinks with each shorter one.
     pub(crate) reply_bytes: AtomicUsize,
 }
 
 impl ScriptSource {
     pub(crate) fn new(name: ScriptName, text: &[u8]) -> Arc<ScriptSource> {
-        let (publishes, strays, reply_bytes) = Default::default();
-        Arc::new(ScriptSource { name, text: text.into(), publishes, strays, reply_bytes })
+        let (publishes, strays, impatient_calls, reply_bytes) = Default::default();
+        Arc::new(ScriptSource { name, text: text.into(), publishes, strays, impatient_calls, reply_bytes })
     }
 }
 

@@ -22,10 +22,11 @@ use gridkv_cluster::spanning::tickets::{MessageTicket, TicketName};
 use gridkv_engine::Millis;
 use gridkv_engine::coding::take_field;
 use gridkv_engine::command::rights::Rights;
-use gridkv_engine::command::{self, AtomicRole, CommandRefusal, Property, Spec};
+use gridkv_engine::command::{self, AtomicRole, CommandRefusal, Property, Spec, script_keys};
 use gridkv_engine::database::Database;
 use gridkv_engine::hash::KeyHash;
 use gridkv_engine::store::Store;
+use gridkv_engine::together::TogetherRules;
 use gridkv_net::budget::{ClientBudget, Reservation};
 use gridkv_net::request::SessionUser;
 use gridkv_net::request::packed::{MalformedTransaction, Transaction, fields, joined};
@@ -185,8 +186,8 @@ pub(crate) enum WorkHalt {
     Beyond(Vec<u8>),
     /// This command needs all shards.
     AllShards(&'static str),
-    /// A transaction over several shards or cores has locked one of its keys.
-    Locked,
+    /// A transaction over several shards or cores has locked one of its keys. A node that is alone tells which.
+    Locked(Option<KeyHash>),
     /// It exceeds the limits of such a transaction.
     TooLarge,
     /// The primary has not compiled one of the scripts.
@@ -233,6 +234,18 @@ fn is_sound(packed: &[u8]) -> Result<(), MalformedTransaction> {
 }
 
 impl AtomicWork {
+    /// Calls `each` with the inner keys that its commands name, and that its scripts declare.
+    pub(crate) fn each_key(&self, rules: &TogetherRules, each: &mut dyn FnMut(&[u8])) {
+        Transaction::each_command(&self.packed, |spec, args| match (spec.atomic_role(), in_database(spec, args)) {
+            (AtomicRole::Script, Some((args, database))) => {
+                let declared = script_keys(args).map_or(&[][..], |declared| &args[declared]);
+                declared.iter().for_each(|key| each(&rules.inner(database, key)));
+            }
+            (AtomicRole::Keyed, _) => spec.keys(args).for_each(|at| each(args[at])),
+            _ => {}
+        });
+    }
+
     /// Who signs its changes.
     pub(crate) fn author(&self) -> Option<KeyAuthor> {
         self.tracking?.author
@@ -327,7 +340,7 @@ impl WorkHalt {
             ),
             WorkHalt::TooLarge => TOO_LARGE.into(),
             WorkHalt::Beyond(_)
-            | WorkHalt::Locked
+            | WorkHalt::Locked(_)
             | WorkHalt::NoSource
             | WorkHalt::NeedsTask
             | WorkHalt::Asks(_)
@@ -363,7 +376,7 @@ pub(crate) fn write_result(result: Result<WorkResult, WorkHalt>, may_span: bool)
             Ok([&[8][..], &u32::try_from(bytes).unwrap_or(u32::MAX).to_le_bytes()].concat())
         }
         Err(WorkHalt::Beyond(_) | WorkHalt::AllShards(_)) if may_span => Ok(vec![3]),
-        Err(WorkHalt::Locked) if may_span => Ok(vec![4]),
+        Err(WorkHalt::Locked(_)) if may_span => Ok(vec![4]),
         Err(halt) => Err(halt.into_text()),
     }
 }
@@ -390,7 +403,7 @@ pub(crate) fn read_result(bytes: &[u8]) -> Result<WorkResult, WorkHalt> {
         }),
         [2] => return Err(WorkHalt::NoSource),
         [3] => return Err(WorkHalt::Beyond(Vec::new())),
-        [4] => return Err(WorkHalt::Locked),
+        [4] => return Err(WorkHalt::Locked(None)),
         &[8, a, b, c, d] => return Err(WorkHalt::Cramped(u32::from_le_bytes([a, b, c, d]) as usize)),
         _ => None,
     };
@@ -488,7 +501,8 @@ mod tests {
             write_result(Err(WorkHalt::NoSource), false).unwrap(),
         ];
         assert_recorded("work-7.txt", &samples, |bytes, to| to.extend(bytes));
-        let halts = [WorkHalt::Beyond(Vec::new()), WorkHalt::Locked].map(|halt| write_result(Err(halt), true).unwrap());
+        let halts =
+            [WorkHalt::Beyond(Vec::new()), WorkHalt::Locked(None)].map(|halt| write_result(Err(halt), true).unwrap());
         assert_recorded("work-8.txt", &halts, |bytes, to| to.extend(bytes));
         let ticket = MessageTicket::read(&[7; 32]).unwrap();
         let turns = [MessageTurn::Unheard, MessageTurn::Ticket(ticket)].map(|turn| {

@@ -226,6 +226,7 @@ impl Session {
         (run.terms.conn, run.terms.is_ordered) = (head.conn, self.order.way == SessionOrder::InRuns);
         run.exception_until = (self.listening.is_tracking && back.has_exception()).then_some(0);
         run.terms.is_insistent = self.runs.refusals >= INSISTS_AFTER;
+        run.terms.lock_waits = self.runs.refusals;
         let is_remote = back.sharing() != ShardSharing::Alone;
         run.terms.remote_cores = is_remote.then(|| back.primary_cores());
         true

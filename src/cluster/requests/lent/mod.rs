@@ -10,7 +10,7 @@
 //! ```
 //!
 //! A try changes nothing but the scratch store, so it can be given up. A request that cannot run at the start of a
-//! batch is refused, and its sender takes the locks of the ledger.
+//! batch is refused, and its sender takes the locks of the ledger. One that has met a lock waits for that instead.
 //!
 //! | file | decides |
 //! |---|---|
@@ -40,7 +40,7 @@ use super::runner::LogRunner;
 use super::runs;
 use super::spanning::push_result;
 use crate::clock::{random_seed, unix_us};
-use crate::data::atomic::{AtomicWork, RemoteKeys, SEQUENCED_SCRIPT};
+use crate::data::atomic::{AtomicWork, RemoteKeys, SEQUENCED_SCRIPT, WorkHalt};
 use crate::data::run::{StoreRole, is_unchanged};
 use crate::data::share::ShareRequest;
 
@@ -100,6 +100,11 @@ impl LogRunner<'_> {
                 && round.keys.len() + keys.missing.len() <= MOST_KEYS
                 && batch.spent < SEQUENCED_SCRIPT;
             let kept = match (tried.doomed, tried.unfit) {
+                (_, Some(0)) if tried.is_locked => {
+                    let mut reply = Vec::new();
+                    push_result(&mut reply, self.result_bytes(Err(WorkHalt::Locked(None)), true));
+                    return LentEnd::Done(vec![(reply, None)], LentChanges::default());
+                }
                 (Some(0), _) if may_wish && round.number >= IMPATIENT_ROUNDS && batch.steps.len() > 1 => 1,
                 (Some(step), _) if may_wish && (round.number < IMPATIENT_ROUNDS || step == 0) => {
                     let new = std::mem::take(&mut keys.missing).into_iter().filter(|key| !round.keys.contains_key(key));

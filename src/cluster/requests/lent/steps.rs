@@ -3,13 +3,12 @@
 use std::collections::BTreeSet;
 
 use gridkv_cluster::generation::{KeyWish, LentRound};
-use gridkv_engine::command::{AtomicRole, script_keys};
 use gridkv_net::request::packed::{Transaction, Watched, WatchedState, fields};
 
 use super::super::encoding::{self, LoggedRequest};
 use super::super::lent_steps::{LentStep, StepContent};
 use super::super::runs;
-use crate::data::atomic::{AtomicWork, in_database};
+use crate::data::atomic::AtomicWork;
 use crate::data::share::ShareRequest;
 
 /// Whether some work watches a key that was absent. Only the owner of that key can check it.
@@ -71,16 +70,7 @@ pub(super) fn named_keys(steps: &mut Vec<LentStep>, round: &LentRound<'_>, most:
                     let state = watched.state.to_bytes();
                     wish(watched.key, if is_absent { &state } else { &[] });
                 }
-                Transaction::each_command(&work.packed, |spec, args| {
-                    match (spec.atomic_role(), in_database(spec, args)) {
-                        (AtomicRole::Script, Some((args, database))) => {
-                            let declared = script_keys(args).map_or(&[][..], |declared| &args[declared]);
-                            declared.iter().for_each(|key| wish(&rules.inner(database, key), &[]));
-                        }
-                        (AtomicRole::Keyed, _) => spec.keys(args).for_each(|at| wish(args[at], &[])),
-                        _ => {}
-                    }
-                });
+                work.each_key(rules, &mut |key| wish(key, &[]));
             }
         }
         let fits = wishes.len() <= most;

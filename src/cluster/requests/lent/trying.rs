@@ -46,6 +46,8 @@ pub(super) struct LentTry {
     pub(super) doomed: Option<usize>,
     /// The step that cannot run in this batch, and may have changed the scratch store.
     pub(super) unfit: Option<usize>,
+    /// Whether that is work which has met a lock.
+    pub(super) is_locked: bool,
     /// Whether a run has done half of a command. Its step has a lower limit now.
     pub(super) has_overrun: bool,
 }
@@ -82,6 +84,7 @@ impl LogRunner<'_> {
                 let is_in_vain = is_first_doomed && run.missing.iter().any(|key| round.keys.contains_key(key));
                 let Some(result) = result.filter(|_| !is_in_vain) else {
                     tried.unfit = Some(at);
+                    tried.is_locked = matches!(&step.content, StepContent::Work(work) if meets_lock(work, run, round));
                     break;
                 };
                 tried.doomed = tried.doomed.or(is_first_doomed.then_some(at));
@@ -169,6 +172,13 @@ impl LogRunner<'_> {
         }
         StepOutcome::Run((reply, end.refused.or(*limit)))
     }
+}
+
+/// Whether a key that work watches, or has missed, is locked.
+fn meets_lock(work: &AtomicWork, run: &RemoteKeysRun<'_>, round: &LentRound<'_>) -> bool {
+    let is_locked = |key: &[u8]| round.keys.get(key).is_some_and(|it| matches!(it.entry, Err(PieceRefusal::Contended)));
+    run.missing.iter().any(|key| is_locked(key))
+        || Transaction::read(&work.packed).iter().flat_map(Transaction::watched).any(|watched| is_locked(watched.key))
 }
 
 fn refused(why: PieceRefusal) -> StepOutcome {

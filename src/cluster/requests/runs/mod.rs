@@ -11,7 +11,8 @@
 //! For the sequencer it has a piece for each core with primaries. Either place may refuse a run from some request on,
 //! as a core of a single node does. The session then reads those commands again. But if the replies are longer than
 //! this core has foreseen, the sequencer undoes all, and the run is sent again with more room: other clients must not
-//! come between. Long replies take turns in the core's [window](ReplyWindow).
+//! come between. Long replies take turns in the core's [window](ReplyWindow). For the same reason a run that a lock has
+//! refused waits for its keys, and goes whole.
 //!
 //! | file | decides |
 //! |---|---|
@@ -84,6 +85,8 @@ struct PendingRun {
     cores: PrimaryCores,
     /// A hash of the shard whose record has its reply: usually that of a key of this core which it writes.
     home: KeyHash,
+    /// Only the requests before this one are sent, because its shard does not answer.
+    end: Option<u32>,
     /// Set if it is a plain write of this shard, which has all its keys.
     only_shard: Option<ShardId>,
     writes: bool,
@@ -97,12 +100,12 @@ struct PendingRun {
     begun: Duration,
 }
 
-/// A run within a shard of another core. A task carries it there, and gives its reply to
-/// [`PendingRuns::finish_carried`].
-pub(crate) struct CarriedRun {
-    pub(crate) number: usize,
-    pub(crate) shard: ShardId,
-    pub(crate) request: Vec<u8>,
+/// What a task must do for the run with this number.
+pub(crate) enum RunErrand {
+    /// Carry it to its only shard, which another core has, and give the reply to [`PendingRuns::finish_carried`].
+    Carry { number: usize, shard: ShardId, request: Vec<u8> },
+    /// Wait for the locks of these keys, each with the first request of its command. [`PendingRuns::end_wait`] follows.
+    AwaitKeys { number: usize, keys: Vec<(u32, Vec<u8>)>, waits: u8 },
 }
 
 /// Those of one core.
@@ -115,7 +118,7 @@ pub(super) struct PendingRuns {
     /// Its line has those that must be sent again with more room.
     window: ReplyWindow<usize>,
     /// Those that no task has taken yet.
-    pub(super) carried: Vec<CarriedRun>,
+    pub(super) errands: Vec<RunErrand>,
     spare: Vec<Batch>,
     reply: Vec<u8>,
     /// Buffers for the requests of each core with primaries, with the shard of the first.
@@ -237,6 +240,7 @@ impl PendingRun {
             wholes,
             cores,
             home,
+            end: None,
             only_shard,
             writes,
             has_own_keys,
@@ -264,6 +268,11 @@ impl PendingRun {
         RequestPlace { command: first.unwrap_or(head.slot), is_in_whole: first.is_some(), is_part }
     }
 
+    #[inline]
+    fn sends(&self, head: &FrameHead) -> bool {
+        self.end.is_none_or(|end| head.slot < end)
+    }
+
     /// The core that has the primaries of the keys of a request.
     #[inline]
     fn core_of(&self, head: &FrameHead, keyspace: Keyspace) -> usize {
@@ -288,6 +297,9 @@ impl PendingRuns {
         let run = PendingRun::new(lent, terms, std::mem::replace(frames, self.spare.pop().unwrap_or_default()));
         load.add(Origin::Here, run.requests as usize, run.frames.bytes().len());
         let (writes, has_own_keys, number) = (run.writes, run.has_own_keys, self.runs.insert(run));
+        if terms.0.lock_waits > 0 && self.runs[number].only_shard.is_none() {
+            return self.await_keys(number, terms.0.lock_waits);
+        }
         let Some(log) = lent.shards.log().filter(|_| !writes) else { return self.send(lent, number) };
         if terms.0.is_lone && !has_own_keys && log.uses_leases() {
             // By itself it gets its keys from the other cores of this node.
@@ -299,6 +311,29 @@ impl PendingRuns {
         }
         let read = CopyRead::new(log.read_ticket(lent.now, Level::Quorum));
         self.read((lent, load), number, read, true);
+    }
+
+    #[cold]
+    fn await_keys(&mut self, number: usize, waits: u8) {
+        let (run, mut keys) = (&self.runs[number], Vec::new());
+        each_request(&run.frames, |head, request| {
+            each_key(&request, &mut |key| keys.push((run.place_of(head).command, key.to_vec())));
+        });
+        self.errands.push(RunErrand::AwaitKeys { number, keys, waits });
+    }
+
+    /// Sends a run whose keys were free, up to the first command whose shard has not answered.
+    pub(super) fn end_wait(
+        &mut self,
+        (lent, load): (&mut RequestContext<'_>, &mut RequestLoad),
+        number: usize,
+        end: Option<u32>,
+    ) {
+        self.runs[number].end = end;
+        match end {
+            Some(0) => self.answer((&mut RequestEnding::of(lent), load), number, None, &mut std::iter::empty()),
+            _ => self.send(lent, number),
+        }
     }
 
     /// Whether [`PendingRuns::go_on`] has something to do.
@@ -376,6 +411,9 @@ impl PendingRuns {
         let (keyspace, pieces) = (lent.store.keyspace(), &mut self.pieces);
         pieces.resize_with(pieces.len().max(run.cores.count().into()), || (ShardId(0), Vec::new()));
         each_frame(&run.frames, |frame| {
+            if !run.sends(&frame.head) {
+                return;
+            }
             let (shard, piece) = &mut pieces[run.core_of(&frame.head, keyspace)];
             if piece.is_empty() {
                 *shard = keyspace.shard(KeyHash(frame.head.hash));
@@ -403,7 +441,7 @@ impl PendingRuns {
             Some(shard) => {
                 let mut request = Vec::new();
                 write(&mut pieces[0].1, &mut request);
-                self.carried.push(CarriedRun { number, shard, request });
+                self.errands.push(RunErrand::Carry { number, shard, request });
             }
         }
     }
@@ -460,12 +498,15 @@ impl PendingRuns {
             return self.window.wait((MORE_REPLIED * terms.most_replied).min(progress::MOST_REPLIED), number);
         }
         let (mut run, keyspace) = (self.runs.remove(number), ending.keyspace);
+        let refused = refused.or(run.end.map(|end| (end, PieceRefusal::Unfit)));
         load.remove(Origin::Here, run.requests as usize, run.frames.bytes().len());
         let mut answers: SmallVec<Option<PieceAnswers<'_>>, 8> = SmallVec::from_elem(None, run.cores.count().into());
         match &mut answers[..] {
             [only] => *only = Some(PieceAnswers::failed(UNREADABLE)),
             all => each_frame(&run.frames, |frame| {
-                all[run.core_of(&frame.head, keyspace)] = Some(PieceAnswers::failed(UNREADABLE));
+                if run.sends(&frame.head) {
+                    all[run.core_of(&frame.head, keyspace)] = Some(PieceAnswers::failed(UNREADABLE));
+                }
             }),
         }
         for (answers, piece) in answers.iter_mut().flatten().zip(pieces) {
