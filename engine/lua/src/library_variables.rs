@@ -2,7 +2,7 @@
 //!
 //! Each core has its own copy of those variables, so a counter would give the same number twice. Caches and scratch
 //! variables do no harm. So only a statement that builds on the old value gets a guard: `n = n + 1`, `t[#t + 1] = x`
-//! and `table.insert(t, x)`. The guard raises an error unless the same call has set the variable, or the list is empty.
+//! and `table.insert(t, x)`. The guard raises an error unless the same call has set the variable, or it is blank.
 //!
 //! This file follows scopes in one pass over the tokens. It checks no syntax, and sees no change through another name.
 //! Not here: the guards themselves (`sandbox.lua`).
@@ -11,7 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::tokens::{code_tokens, is_of_word};
 
-/// A longer target of an assignment is not looked at.
+/// An assignment with more targets, or with a longer one, is not looked at.
+const MOST_TARGETS: usize = 8;
 const MOST_TARGET_TOKENS: usize = 32;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -25,8 +26,8 @@ enum NestingKind {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum VariableChange {
     Sets,
-    Counts,
-    Appends,
+    /// It counts, or appends.
+    Extends,
 }
 
 #[derive(Default)]
@@ -63,8 +64,8 @@ impl<'a> OpenScopes<'a> {
         self.names.get(name).and_then(|all| all.last()) == Some(&true)
     }
 
-    fn is_in_function_body(&self) -> bool {
-        self.functions > 0 && self.nestings.last().is_some_and(|(kind, _)| *kind != NestingKind::Bracket)
+    fn is_in_bracket(&self) -> bool {
+        self.nestings.last().is_some_and(|(kind, _)| *kind == NestingKind::Bracket)
     }
 }
 
@@ -74,14 +75,27 @@ pub(crate) fn guards(source: &[u8]) -> BTreeMap<usize, String> {
     let changes = changes(&code).unwrap_or_default();
     let guarded = changes.iter().filter(|(_, change, _)| *change != VariableChange::Sets);
     let guarded = BTreeSet::from_iter(guarded.map(|(.., target)| target[0]));
-    let needed = changes.iter().filter(|(.., target)| guarded.contains(target[0]));
-    let statement = |change: VariableChange, name: String| match change {
-        VariableChange::Sets => format!(" __set_library_variable('{name}') "),
-        VariableChange::Counts => format!(" __extend_library_variable('{name}') "),
-        VariableChange::Appends if name.contains('[') => format!(" __extend_library_variable('{name}') "),
-        VariableChange::Appends => format!(" __extend_library_variable('{name}', {name}) "),
-    };
-    needed.map(|(at, change, target)| (numbers[*at], statement(*change, name_of(target)))).collect()
+    let mut statements = BTreeMap::<usize, String>::new();
+    for (at, change, target) in changes.iter().filter(|(.., target)| guarded.contains(target[0])) {
+        let name = name_of(target);
+        statements.entry(numbers[*at]).or_default().push_str(&match change {
+            VariableChange::Sets => format!(" __set_library_variable('{name}') "),
+            VariableChange::Extends => format!(" __extend_library_variable('{name}', {}) ", value_of(target)),
+        });
+    }
+    statements
+}
+
+/// An expression for the present value of a target. It is `true` if reading that might have an effect.
+fn value_of(target: &[&[u8]]) -> String {
+    let is_plain = |byte: &u8| is_of_word(byte) || b"[].#+-'\"".contains(byte);
+    let calls = |pair: &[&[u8]]| may_end_statement(pair[0]) && matches!(pair[1], [b'"' | b'\'', ..] | [b'[', _, ..]);
+    // The sign of an exponent is a token of its own.
+    let may_be_cut = |token: &&[u8]| token[0].is_ascii_digit() && !token.iter().all(u8::is_ascii_digit);
+    let is_readable = target.iter().copied().flatten().all(is_plain)
+        && !target.iter().any(may_be_cut)
+        && !target.windows(2).any(calls);
+    if is_readable { String::from_utf8_lossy(&target.join(&b' ')).into_owned() } else { "true".to_owned() }
 }
 
 /// Each change with the index of its statement, and its target.
@@ -103,6 +117,7 @@ fn changes<'c, 'a>(code: &'c [&'a [u8]]) -> Option<VariableChanges<'c, 'a>> {
                 scopes.declare(&rest[parameters..parameters + len]);
                 at += parameters + len + 1;
             }
+            b"do" | b"then" | b"repeat" if scopes.is_in_bracket() => return None,
             b"do" | b"then" | b"repeat" => {
                 scopes.open(NestingKind::Block);
                 scopes.declare(std::mem::take(&mut loop_names));
@@ -112,9 +127,9 @@ fn changes<'c, 'a>(code: &'c [&'a [u8]]) -> Option<VariableChanges<'c, 'a>> {
             b"(" | b"[" | b"{" => scopes.open(NestingKind::Bracket),
             b")" | b"]" | b"}" => scopes.close(true)?,
             b"`" => return None,
-            _ if scopes.is_in_function_body() && may_end_statement(code[at - 1]) => {
-                let change = change_at(&code[at..]).filter(|(_, target)| scopes.is_of_library(target[0]));
-                found.extend(change.map(|(change, target)| (at, change, target)));
+            _ if scopes.functions > 0 && !scopes.is_in_bracket() && may_end_statement(code[at - 1]) => {
+                let changes = changes_at(&code[at..]).into_iter().filter(|(_, target)| scopes.is_of_library(target[0]));
+                found.extend(changes.map(|(change, target)| (at, change, target)));
             }
             _ => {}
         }
@@ -171,36 +186,49 @@ fn name_of(target: &[&[u8]]) -> String {
     shown.map(|token| String::from_utf8_lossy(token)).collect()
 }
 
-/// What the statement at the start changes, if it is one of those that matter.
-fn change_at<'c, 'a>(code: &'c [&'a [u8]]) -> Option<(VariableChange, &'c [&'a [u8]])> {
+/// What the statement at the start changes, if it is an assignment or a `table.insert`.
+fn changes_at<'c, 'a>(mut code: &'c [&'a [u8]]) -> Vec<(VariableChange, &'c [&'a [u8]])> {
     if let [b"table", b".", b"insert", b"(", arguments @ ..] = code {
-        let list = target_at(arguments).filter(|list| arguments[list.len()] == b",")?;
-        return Some((VariableChange::Appends, list));
+        let list = target_at(arguments).filter(|list| arguments[list.len()] == b",");
+        return Vec::from_iter(list.map(|list| (VariableChange::Extends, list)));
     }
-    let target = target_at(code)?;
-    let value = match &code[target.len()..] {
-        [operator, b"=", ..] if is_arithmetic(operator) => return Some((VariableChange::Counts, target)),
-        [b"=", value @ ..] => expression_at(value),
-        _ => return None,
-    };
+    let mut targets = Vec::new();
+    while let Some(target) = target_at(code).filter(|_| targets.len() < MOST_TARGETS) {
+        targets.push(target);
+        match &code[target.len()..] {
+            [b",", rest @ ..] => code = rest,
+            [operator, b"=", ..] if is_arithmetic(operator) => return vec![(VariableChange::Extends, target)],
+            [b"=", values @ ..] => {
+                let values = expression_at(values);
+                return targets.into_iter().filter_map(|target| assignment(target, values)).collect();
+            }
+            _ => break,
+        }
+    }
+    Vec::new()
+}
+
+/// What an assignment does to one of its targets. `None` for `x = x or …`, which keeps the old value if there is one.
+fn assignment<'c, 'a>(target: &'c [&'a [u8]], values: &[&[u8]]) -> Option<(VariableChange, &'c [&'a [u8]])> {
     if let [around @ .., b"+", b"1", b"]"] = target
         && let (list, [b"[", b"#", again @ ..]) = around.split_at(around.len().saturating_sub(2) / 2)
         && list == again
     {
-        return Some((VariableChange::Appends, list));
+        return Some((VariableChange::Extends, list));
     }
-    // `x = x or …` sets a default.
-    let value = value.strip_prefix(target).filter(|rest| matches!(rest, [b"or", ..])).unwrap_or(value);
-    let is_old_value = |at: usize| value[at..].starts_with(target) && !matches!(value[..at], [.., b"." | b":"]);
-    let counts = (0..value.len()).any(is_old_value) && value.iter().any(|token| is_arithmetic(token));
-    Some((if counts { VariableChange::Counts } else { VariableChange::Sets }, target))
+    let is_old_value = |at: usize| values[at..].starts_with(target) && !matches!(values[..at], [.., b"." | b":"]);
+    if matches!(values.strip_prefix(target), Some([b"or", ..])) {
+        return None;
+    }
+    let counts = (0..values.len()).any(is_old_value) && values.iter().any(|token| is_arithmetic(token));
+    Some((if counts { VariableChange::Extends } else { VariableChange::Sets }, target))
 }
 
 fn is_arithmetic(token: &[u8]) -> bool {
     matches!(token, b"+" | b"-" | b"*" | b"/" | b"%" | b"^" | b".." | b"not")
 }
 
-/// The expression at the start, up to the first function in it.
+/// The expressions at the start, up to the first function in them.
 fn expression_at<'c, 'a>(code: &'c [&'a [u8]]) -> &'c [&'a [u8]] {
     let mut depth = 0;
     let is_behind = |(at, token): (usize, &&[u8])| {

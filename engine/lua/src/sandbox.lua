@@ -31,8 +31,9 @@ local function set_library_variable(name)
     rawset(inputs, false, own)
 end
 
-local function extend_library_variable(name, list)
-    if rawget(inputs, true) or type(list) == "table" and rawlen(list) == 0 then
+local function extend_library_variable(name, value)
+    local is_blank = not value or value == 0 or value == "" or type(value) == "table" and rawlen(value) == 0
+    if is_blank or rawget(inputs, true) then
         return set_library_variable(name)
     end
     local own, outer = rawget(inputs, false), name

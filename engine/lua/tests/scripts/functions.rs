@@ -8,7 +8,7 @@ use crate::rig::{MEMORY_BYTES, Rig, assert_has};
 fn both_forms_register_functions_that_share_variables() {
     let mut rig = Rig::new();
     let body = "local count = 0 redis.log(redis.LOG_DEBUG, 'loading')
-        redis.register_function('Add', function(keys, args) count = #args - 1 return {keys[2], args[1]} end)
+        redis.register_function('Add', function(keys, args) count = count + 1 return {keys[2], args[1]} end)
         server.register_function{function_name = 'look', description = 'text', flags = {'no-writes'},
             callback = function() return {math.abs(count), redis.call('ping')} end}";
     let hash = rig.load(body).unwrap();
@@ -45,6 +45,7 @@ fn a_wrong_library_is_refused() {
     let mut rig = Rig::new();
     for (body, part) in [
         ("(", "ERR Error compiling function: user_function:2:"),
+        (&format!("local n function g() {}", "n=(do ".repeat(40_000)), "ERR Error compiling function"),
         ("", "ERR No functions registered"),
         ("\nretrun f", "user_function:3: '=' expected near 'f'"),
         ("\nif f then f f end", "user_function:3: Incomplete statement"),
@@ -118,6 +119,11 @@ fn a_function_cannot_count_in_its_library_but_may_cache_there() {
         ("if keys then n = (n % 3) + 1 end", "n"),
         ("n = n - 1 if n < -9 then n = 0 end", "n"),
         ("n += 1", "n"),
+        ("t[1e-5] = (t[1e-5] or 0) + 1", "t[]"),
+        ("none, n = 1, n + 1", "n"),
+        ("t.k = t.k or 0 t.k = t.k + 1", "t.k"),
+        ("none = none or {} none[#none + 1] = 1", "none"),
+        ("t[tostring 'n'] = t[tostring 'n'] + 1", "t[]"),
         ("none = (none or 0) + 1", "none"),
         ("none = not none", "none"),
         ("t.last = 1; t.n = 1 + t.n", "t.n"),
@@ -132,6 +138,9 @@ fn a_function_cannot_count_in_its_library_but_may_cache_there() {
     for body in [
         "n = 0 for i = 1, 2 do n = n + 1 end return n",
         "n = 1 add(1) return n",
+        "none, n = 0, 1 n = n + 1 return n",
+        "rawset(t, 'n', 0) t['n'] = t['n'] + 2 return t.n",
+        "n = n + 2 local depth = n n = n - 2 return depth",
         "t = {n = 1} t.n = t.n + 1 return t.n",
         "none = none or 1 + 1 return none",
         "t[keys[1]] = t[keys[1]] or #keys + 0 return t[keys[1]]",
