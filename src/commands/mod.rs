@@ -142,7 +142,7 @@ use crate::data::replies::{TaskReply, error_reply};
 use crate::error::PANIC_REPLY;
 use crate::metrics::slowlog;
 
-/// The longest wait of `DEBUG SLEEP`, and of a `WAIT` without a listening client; limits forgotten tasks.
+/// The longest wait of `DEBUG SLEEP`, and of an application's `WAIT`; limits forgotten tasks.
 const LONGEST_WAIT: Duration = Duration::from_secs(60);
 
 const SYNTAX: &str = "ERR syntax error";

@@ -31,6 +31,8 @@ use crate::executor;
 
 /// Pause after barriers have failed, or could not be sent.
 const RETRY: Duration = Duration::from_millis(100);
+/// The time between two looks at the connection of a client that waits.
+const BETWEEN_LOOKS: Duration = Duration::from_secs(1);
 const NO_DISK: &str = "ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled.";
 const ON_REPLICA: &str = "ERR WAITAOF cannot be used with replica instances. Please also note that writes to replicas \
                           are just local and are not propagated.";
@@ -174,13 +176,14 @@ fn deadline(timeout: &[u8]) -> Result<Option<Instant>, Refused> {
     Ok(Instant::now().checked_add(Duration::from_millis(timeout)).filter(|_| timeout > 0))
 }
 
-/// Returns at the deadline, or within [`LONGEST_WAIT`] once no connection awaits the reply.
+/// Returns at the deadline, or soon after either side has begun to close the connection. Nobody tells when an
+/// application gives up, so its wait ends after [`LONGEST_WAIT`].
 async fn time_over(core: &CoreRc, caller: &Caller, until: Option<Instant>) {
+    let left = || until.map_or(Duration::MAX, |until| until.saturating_duration_since(Instant::now()));
+    let Some((conn, _)) = caller.reply_place else { return executor::sleep(left().min(LONGEST_WAIT)).await };
     loop {
-        let left = until.map_or(Duration::MAX, |until| until.saturating_duration_since(Instant::now()));
-        executor::sleep(left.min(LONGEST_WAIT)).await;
-        let is_heard = |(conn, _)| core.connections.borrow().as_ref().is_some_and(|all| all.is_listening(conn));
-        if left <= LONGEST_WAIT || !caller.reply_place.is_some_and(is_heard) {
+        executor::sleep(left().min(BETWEEN_LOOKS)).await;
+        if left().is_zero() || !core.connections.borrow().as_ref().is_some_and(|all| all.stays_open(conn)) {
             return;
         }
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::support::resp::{Client, Reply, ask, encode, info_number, text};
 use crate::support::{Cluster, Node, RaiseOnDrop, until};
@@ -254,7 +254,7 @@ fn scripts_that_have_met_a_lock_go_on_without_locks() {
 }
 
 #[test]
-fn wait_without_a_timeout_outlasts_a_minute() {
+fn wait_outlasts_a_minute_but_not_its_connection() {
     let node = Node::with_cores(1);
     let (mut endless, mut patient) = (node.connect(), node.connect());
     send(&mut endless, &[words("WAIT 1 0")]);
@@ -263,4 +263,8 @@ fn wait_without_a_timeout_outlasts_a_minute() {
     assert_eq!(patient.receive(), Reply::Integer(0));
     endless.socket().set_nonblocking(true).unwrap();
     assert_eq!(endless.socket().peek(&mut [0]).unwrap_err().kind(), std::io::ErrorKind::WouldBlock);
+    let began = Instant::now();
+    drop(endless);
+    until("the node ends that wait", || (info_number(&mut patient, "clients", "connected_clients") == 1).then_some(()));
+    assert!(began.elapsed() < Duration::from_secs(10));
 }

@@ -84,6 +84,7 @@ const DIFFERENCES: &[(&str, &str)] = &[
     ("save bgsave bgrewriteaof", "All take a snapshot of this node, and only the client of `SAVE` waits; refused without [data on disk](DURABILITY.md). No `CANCEL`."),
     ("shutdown", "With data on disk, `NOSAVE` has no effect. Without, `SAVE` is refused unless `FORCE` is given."),
     ("replicaof slaveof", "Follow a Redis or Valkey server until the next restart, never a GridKV node: see [MOVING](MOVING.md)."),
+    ("wait waitaof", "Also end within a second after the client has closed its sending side."),
     ("waitaof", "Starts a sync, whatever `fsync` says. `numlocal` needs [data on disk](DURABILITY.md). Inside `MULTI` it may report fewer copies than there are."),
     ("zscore", "The score `-0` is stored as `0`."),
     ("zrange zrangestore zrangebyscore zrevrangebyscore zrangebylex zrevrangebylex", "A negative offset of `LIMIT` selects nothing; in Valkey that depends on the encoding."),

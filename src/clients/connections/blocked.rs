@@ -39,9 +39,14 @@ impl Connections {
         self.listener(id).is_some()
     }
 
+    /// Whether neither side has begun to end a connection.
+    pub(crate) fn stays_open(&self, id: ConnId) -> bool {
+        self.listener(id).is_some_and(|session| !session.is_closing())
+    }
+
     /// The connections that either side has begun to end since the last flush.
     pub(crate) fn closing(&self) -> impl Iterator<Item = ConnId> {
-        self.table.marked.iter().copied().filter(|id| self.listener(*id).is_none_or(Session::is_closing))
+        self.table.marked.iter().copied().filter(|id| !self.stays_open(*id))
     }
 
     /// The clients that wait for the end of a pause.
