@@ -56,7 +56,7 @@ pub(crate) enum ShareRequest<'a> {
         /// The database whose keys are counted; `None` for all.
         counted: Option<Database>,
     },
-    /// Waits for the locks of the watched keys, and claims those for at least 1 ms after their release. It has no reply.
+    /// Waits for the locks of the watched keys, and claims those for at least 1 ms after their release.
     AwaitKeys { claim_ms: u8, packed: &'a [u8] },
     /// Runs commands. The reply has a field for each: the number that it sets besides, and its reply.
     Commands { packed: &'a [u8], protocol: Protocol, is_limited: bool },
@@ -413,8 +413,12 @@ mod tests {
         let of_captures = [CaptureStep::Begin(1), CaptureStep::Read(question), CaptureStep::End(1)].map(Capture);
         assert_recorded("captures-10.txt", &of_captures, |request, to| to.extend(request.to_bytes()));
         of_captures.iter().for_each(|it| assert_eq!(ShareRequest::read(&it.to_bytes()[1..]), Some(*it)));
+        let wait = AwaitKeys { claim_ms: MOST_CLAIM_MS, packed };
+        assert_recorded("waits-11.txt", &[wait], |request, to| to.extend(request.to_bytes()));
+        assert_eq!(ShareRequest::read(&wait.to_bytes()[1..]), Some(wait));
         assert_each_variant!(
-            requests.into_iter().chain(later).chain(of_flushes).chain(of_captures),
+            requests.into_iter().chain(later).chain(of_flushes).chain(of_captures).chain([wait]),
+            AwaitKeys { .. },
             Capture(_),
             Check { .. },
             Commands { .. },

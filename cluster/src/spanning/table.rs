@@ -132,6 +132,8 @@ struct LockTable {
     awaited: BTreeMap<ClaimedKey, bool>,
     /// The claims that begin when keys become free, with their lengths.
     at_release: BTreeMap<ClaimedKey, Millis>,
+    /// Those that have begun, with their ends. They leave the claims of transactions as they are.
+    after_release: BTreeMap<ClaimedKey, Millis>,
     seen: BTreeMap<TryField, SeenTry>,
     /// When a long ledger is searched next.
     search_at: Millis,
@@ -240,9 +242,9 @@ impl LockTables {
             }
         };
         if effect.frees {
-            let room = MOST_CLAIMS.saturating_sub(table.claims.len());
-            let begun = std::mem::take(&mut table.at_release).into_iter().take(room);
-            table.claims.extend(begun.map(|(key, ms)| (key, (Seniority::default(), place.now.mono + ms))));
+            table.after_release.retain(|_, until| place.now.mono < *until);
+            let begun = std::mem::take(&mut table.at_release).into_iter().take(MOST_CLAIMS - table.after_release.len());
+            table.after_release.extend(begun.map(|(key, ms)| (key, place.now.mono + ms)));
         }
         effect
     }
@@ -290,6 +292,7 @@ impl LockTables {
             table.seen.clear();
             table.awaited.clear();
             table.at_release.clear();
+            table.after_release.retain(|_, until| now < *until);
             table.claims.retain(|_, (_, until)| now < *until);
         }
     }
@@ -409,7 +412,9 @@ impl LockTable {
         };
         let holders = holders.iter().filter(|other| !is_same(other, txn)).map(TxnTry::seniority);
         let claims = of_keys(&self.claims, wanted).filter(|(other, until)| now < *until && *other < txn.seniority());
-        let is_awaited = is_paused || of_keys(&self.awaited, wanted).next().is_some();
+        let is_awaited = is_paused
+            || of_keys(&self.awaited, wanted).next().is_some()
+            || of_keys(&self.after_release, wanted).any(|until| now < *until);
         // A try that holds a lock here is what the others wait for.
         let claims = claims.map(|(other, _)| *other).chain(is_awaited.then(Seniority::default)).filter(|_| is_new);
         holders.chain(claims).min()

@@ -105,7 +105,7 @@ impl JsonMeter {
         self.done += work + VALUE_WORK;
     }
 
-    /// Brings the next pause nearer, for work that takes longer than its bytes tell. A transaction's limit counts pauses.
+    /// Brings the next pause nearer, for work that takes longer than its bytes tell. Transactions count pauses.
     #[inline]
     pub(super) fn count_time(&mut self, work: usize) {
         self.next_pause = self.next_pause.saturating_sub(work);

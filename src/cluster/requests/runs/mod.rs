@@ -11,8 +11,8 @@
 //! For the sequencer it has a piece for each core with primaries. Either place may refuse a run from some request on,
 //! as a core of a single node does. The session then reads those commands again. But if the replies are longer than
 //! this core has foreseen, the sequencer undoes all, and the run is sent again with more room: other clients must not
-//! come between. Long replies take turns in the core's [window](ReplyWindow). For the same reason a run that a lock has
-//! refused waits for its keys, and goes whole.
+//! come between. Long replies take turns in the core's [window](ReplyWindow). For the same reason a run that a lock
+//! has refused waits for its keys, and goes whole.
 //!
 //! | file | decides |
 //! |---|---|
