@@ -163,11 +163,16 @@ impl LogShards {
                 }
                 ClosingStage::CallingSuccessor { round, waited_ms } => {
                     let link = links.find(ending.successor, shard.id);
-                    let epoch = self.view.map.placement(shard.id).primary_epoch;
-                    if waited_ms >= SUCCESSOR_MS || link.is_some_and(|link| links[link].has_echoed(round, epoch)) {
+                    let placement = self.view.map.placement(shard.id);
+                    let has_echoed = link.is_some_and(|link| links[link].has_echoed(round, placement.primary_epoch));
+                    if waited_ms >= SUCCESSOR_MS || has_echoed {
                         let bytes = &store.pack_arrivals(shard.id, wall);
-                        if let Some(link) = link.filter(|_| !bytes.is_empty()) {
-                            links.send(link, shard.id, shard.term, &LogSection::Arrivals { bytes });
+                        // A successor that turns out to be far behind leaves the shard to another replica.
+                        let others = placement.replicas.iter().map(|it| it.node).filter(|no| *no != ending.successor);
+                        for node in others.chain([ending.successor]).filter(|_| !bytes.is_empty()) {
+                            if let Some(link) = links.find(node, shard.id) {
+                                links.send(link, shard.id, shard.term, &LogSection::Arrivals { bytes });
+                            }
                         }
                         links.ask_all_for_echo();
                         *stage = ClosingStage::Delivering(links.round());
@@ -303,6 +308,7 @@ mod tests {
             });
             assert!(took.is_some_and(|ms| ms < unconnected_ms.min(SUCCESSOR_MS) + 200), "{took:?}");
             assert_eq!(world.nodes[2].1.pack_arrivals(shard, wall) == notes, has_notes, "{unconnected_ms} ms");
+            assert_eq!(world.nodes[0].1.pack_arrivals(shard, wall), notes, "the replica that may have to step in");
         }
     }
 
