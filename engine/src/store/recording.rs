@@ -153,3 +153,25 @@ impl Store {
         self.observers.take_events(&self.recorder)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use crate::command::testing::Console;
+    use crate::store::ShardRole;
+
+    /// A primary that hands such a shard over has lost nothing, and must disconnect no subscriber.
+    #[test]
+    fn a_record_without_events_leaves_none_uncommitted() {
+        let mut console = Console::new();
+        let shard = console.store.keyspace().shard(console.store.locate(b"k"));
+        console.store.set_role(shard, ShardRole::Open);
+        console.store.note_events(Some(1 << 20));
+        console.run("set k v");
+        let mut store = console.store;
+        store.seal_changes(shard, 1);
+        assert!(store.observers().has_uncommitted_events(shard));
+        store.commit(shard, 1);
+        store.seal_changes(shard, 2);
+        assert!(!store.observers().has_uncommitted_events(shard));
+    }
+}

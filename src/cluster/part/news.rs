@@ -176,7 +176,10 @@ impl ClusterPart {
             let copy = view.owned.contains(&shard).then(|| log.copy(ShardId(shard)));
             if old.primary != view.me {
                 deposed.insert(old.primary);
-            } else if copy.is_some_and(|copy| copy.applied > copy.commit.index) {
+            } else if copy.is_some_and(|copy| copy.applied > copy.commit.index)
+                // After a hand-over, its last records may be the cluster's own, which have no events.
+                && state.store.observers().has_uncommitted_events(ShardId(shard))
+            {
                 state.messages.lose_events();
             }
         }

@@ -114,6 +114,11 @@ impl KeyObservers {
         self.events.as_ref().map_or(0, |noted| noted.bytes)
     }
 
+    /// Whether events wait for the commit of records of a shard.
+    pub fn has_uncommitted_events(&self, shard: ShardId) -> bool {
+        self.events.as_ref().and_then(|noted| noted.sealed.get(&shard)).is_some_and(|sealed| !sealed.is_empty())
+    }
+
     /// The present moment.
     pub fn event_mark(&self) -> EventMark {
         EventMark(self.events.as_ref().map_or(0, |noted| noted.next_serial))
