@@ -46,7 +46,7 @@ use crate::commands::view::node_id;
 use crate::commands::{Answered, Refused, addresses, integer, view};
 use crate::config::Config;
 use crate::cores::CoreRc;
-use crate::cores::gather::{STOPPING, on_core};
+use crate::cores::gather::{ASK_ANOTHER, on_core};
 
 /// Keys examined between two turns of a core while the keys of a slot are counted.
 const STEP: usize = 500;
@@ -143,7 +143,7 @@ async fn in_slot(core: &CoreRc, database: Database, slot: u16, wanted: usize) ->
                 });
                 (next, count, found)
             };
-            let (next, more, found) = on_core(core, to, look).await.ok_or(STOPPING)?;
+            let (next, more, found) = on_core(core, to, look).await.ok_or(ASK_ANOTHER)?;
             count += more;
             keys.extend(found);
             if wanted > 0 && keys.len() == wanted {

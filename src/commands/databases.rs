@@ -34,7 +34,7 @@ use crate::data::CoreState;
 use crate::data::flush::{FlushPart, NO_FLUSH};
 use crate::executor;
 
-const STOPPING: &str = "ERR this node is stopping; some keys may be left";
+const STOPPING: &str = "UNKNOWN this node is stopping; some keys may be left";
 const MOVING: &str = "TRYAGAIN shards are moving to or from this node, and nothing was deleted: repeat the command when \
                       `gridkv-node admin status` shows none moving";
 

@@ -22,7 +22,7 @@ use crate::cluster::Level;
 use crate::commands::{Answered, Refused};
 use crate::coordinate::walks;
 use crate::cores::CoreRc;
-use crate::cores::gather::{STOPPING, each_core, on_core};
+use crate::cores::gather::{ASK_ANOTHER, each_core, on_core};
 use crate::cores::topology::Topology;
 use crate::data::{CoreState, scan_cursor};
 
@@ -102,7 +102,7 @@ async fn step(
             (next, found)
         };
         let next;
-        (next, found) = on_core(core, owner, look).await.ok_or(STOPPING)?;
+        (next, found) = on_core(core, owner, look).await.ok_or(ASK_ANOTHER)?;
         if next.is_some() {
             return Ok((next, found));
         }

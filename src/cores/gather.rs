@@ -22,8 +22,7 @@ use crate::executor;
 
 /// The error for a client if a core no longer answers.
 pub(crate) const STOPPING: &str = "ERR this node is stopping";
-/// The same for a query, which its client may send to another node.
-#[cfg(feature = "search")]
+/// The same for a read, which its client may send to another node.
 pub(crate) const ASK_ANOTHER: &str = "TRYAGAIN this node is stopping";
 
 const LONGEST_MOVE: Duration = Duration::from_secs(5);

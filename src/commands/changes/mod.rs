@@ -33,7 +33,7 @@ pub(crate) use plan::slots_of;
 use crate::cluster::Level;
 use crate::cluster::requests::{OrderReply, ShardOrder};
 use crate::cores::CoreRc;
-use crate::cores::gather::{STOPPING, all_logged, on_core};
+use crate::cores::gather::{ASK_ANOTHER, all_logged, on_core};
 use crate::data::feed::cursor::ChangeCursor;
 use crate::data::feed::wire::{FeedAsk, FeedQuestion};
 use crate::data::{CoreState, feed};
@@ -125,7 +125,7 @@ pub(crate) async fn read(
     }
     let batch = plan.finish()?;
     if !batch.changes.is_empty() && !all_logged(core).await {
-        return Err(STOPPING.to_owned());
+        return Err(ASK_ANOTHER.to_owned());
     }
     let metrics = &mut core.state.borrow_mut().metrics;
     metrics.feed_changes += batch.changes.len() as u64;
@@ -194,7 +194,7 @@ async fn ask(
             let asked = its.into_iter().filter(|(shard, question)| !(skips_quiet && is_quiet(core, *shard, question)));
             asked.map(|(shard, question)| (shard, ask_here(core, shard, &question.to_bytes()))).collect::<Vec<_>>()
         };
-        answers.extend(on_core(core, owner, begin).await.ok_or(STOPPING)?);
+        answers.extend(on_core(core, owner, begin).await.ok_or(ASK_ANOTHER)?);
     }
     Ok(answers)
 }

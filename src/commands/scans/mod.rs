@@ -30,7 +30,7 @@ use gridkv_net::errors::ErrorCode;
 use crate::cluster::Level;
 use crate::cluster::requests::{OrderReply, ShardOrder};
 use crate::cores::CoreRc;
-use crate::cores::gather::{STOPPING, on_core};
+use crate::cores::gather::{ASK_ANOTHER, on_core};
 use crate::data::CoreState;
 use crate::data::choice::KeyChoice;
 use crate::data::scan::{self, KeyPage, PageLimits, UNREADABLE};
@@ -147,7 +147,7 @@ impl<'a> ShardScan<'a> {
         for its in shards.chunk_by(|a, b| owner_of(a) == owner_of(b)) {
             let (owner, its, question) = (owner_of(&its[0]), its.to_vec(), question.to_vec());
             let begin = move |core: &CoreRc| Vec::from_iter(its.iter().map(|it| ask_here(core, *it, &question, level)));
-            answers.extend(on_core(self.core, owner, begin).await.ok_or(STOPPING)?);
+            answers.extend(on_core(self.core, owner, begin).await.ok_or(ASK_ANOTHER)?);
         }
         Ok(answers)
     }
