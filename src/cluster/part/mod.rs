@@ -638,7 +638,7 @@ impl ClusterPart {
 
     /// Whether a turn would find requests or replies that have come since the last one.
     pub(crate) fn has_work(&self, state: &CoreState) -> bool {
-        self.replies.has_any() || self.requests.direct.has_runs_to_carry() || self.log_has_work(&state.store)
+        self.replies.has_any() || self.requests.direct.has_run_errands() || self.log_has_work(&state.store)
     }
 
     /// Passes on the replies since the last call, and returns those for this core.

@@ -387,7 +387,7 @@ impl DirectRequests {
     }
 
     #[inline]
-    pub(crate) fn has_runs_to_carry(&self) -> bool {
+    pub(crate) fn has_run_errands(&self) -> bool {
         !self.runs.errands.is_empty()
     }
 
